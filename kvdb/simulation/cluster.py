@@ -16,7 +16,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange, with_prefix
@@ -142,6 +142,8 @@ class Plan:
     @ivar size: the initial number of members.
     @ivar has_accounts: whether clients send credentials, so that a fault may enable
         accounts.  The operator sends none.
+    @ivar priorities: the leader priorities, which the members take in turn by their
+        ids, beginning with member 1.
     """
 
     seed: int
@@ -153,6 +155,7 @@ class Plan:
     split: float = 0.02
     flush_polls: int = 2
     has_accounts: bool = False
+    priorities: tuple[int, ...] = (0,)
 
 
 @define(slots=True, eq=False)
@@ -376,11 +379,13 @@ class Cluster:
     ) -> Machine:
         """Create a machine; it is not started."""
         random = self.random(f"machine {node_id}")
+        priorities = self.plan.priorities
+        priority = priorities[(node_id - 1) % len(priorities)]
         machine = Machine(
             node_id=node_id,
             founders=tuple(founders),
             joins=joins,
-            node_settings=self.plan.node,
+            node_settings=evolve(self.plan.node, leader_priority=priority),
             timeline=self.timeline,
             network=self.network,
             random=random,
@@ -422,11 +427,18 @@ class Cluster:
         corrupt_keys, engine.corrupt_keys = engine.corrupt_keys, frozenset()
         try:
             self.observer.look(machine)
+            self._require_replicas_without_vote(machine)
         except Violation as error:
             self.fail(error)
         finally:
             engine.corrupt_keys = corrupt_keys
             machine.read_seconds = read_seconds
+
+    def _require_replicas_without_vote(self, machine: Machine) -> None:
+        if self.operator.replicas and machine.node is not None:
+            voters = machine.node.replica.store.conf_state.voters
+            if promoted := self.operator.replicas.intersection(voters):
+                raise Violation(f"replicas {promoted} were promoted without a request")
 
     def _ended(self, machine: Machine, why: str, status: int) -> None:
         node_id = machine.node_id
@@ -582,12 +594,15 @@ class Operator:
     until it is done or given up.
 
     @ivar tasks: the number of changes in progress.
+    @ivar replicas: the members that it has added as replicas, and never asked to
+        promote.
     """
 
     cluster: Cluster
     reactor: SimulatedReactor = field(init=False)
     random: Random = field(init=False)
     tasks: int = 0
+    replicas: set[int] = field(factory=set)
     _next_id: int = 0
     _requests: int = 0
 
@@ -600,7 +615,7 @@ class Operator:
         self.random = cluster.random("operator")
         self._next_id = cluster.plan.size
 
-    def add(self) -> None:
+    def add(self, *, as_replica: bool = False) -> None:
         """Start a new simulated machine, and add it to the cluster as a member."""
         self._next_id += 1
         node_id = self._next_id
@@ -608,7 +623,23 @@ class Operator:
         machine = cluster.add_machine(node_id, cluster.members(), joins=True)
         cluster.start(machine)
         cluster.trace(f"the operator adds member {node_id}")
-        self._until_done(f"/{node_id}", "POST", peer_url(node_id), lambda: None)
+        url = peer_url(node_id)
+        if as_replica:
+            self.replicas.add(node_id)
+            body = f'{{"id": {node_id}, "url": "{url}", "learner": true}}'
+            self._until_done("/_/members", "POST", body, self._count("replicas added"))
+        else:
+            self._until_done(f"/{node_id}", "POST", url, lambda: None)
+
+    def promote(self, node_id: int) -> None:
+        """Make a voter of a replica, retrying until it has caught up."""
+        self.cluster.trace(f"the operator promotes member {node_id}")
+        self.replicas.discard(node_id)
+        path = f"/_/members/{node_id}/promote"
+        self._until_done(path, "POST", "", self._count("replicas promoted"))
+
+    def _count(self, event: str) -> Callable[[], None]:
+        return lambda: self.cluster.counts.update([event])
 
     def remove(self, node_id: int) -> None:
         """Have the simulated operator remove a member, retrying until that is done."""
@@ -748,7 +779,7 @@ class Operator:
             if status == 409:  # it is the permanent result of this idempotency key
                 token += "'"
             gone = method == "DELETE" and int(path[1:]) not in self.cluster.members()
-            if status == 204 or (gone and status in (404, 409)):
+            if status in (200, 201, 204) or (gone and status in (404, 409)):
                 self.cluster.counts[f"memberships changed by {method}"] += 1
                 self.tasks -= 1
                 then()

@@ -491,6 +491,21 @@ def _add_member(cluster: Cluster, random: Random) -> bool:
     return True
 
 
+def _add_replica(cluster: Cluster, random: Random) -> bool:
+    if not cluster.members() or len(cluster.members()) >= 7 or cluster.operator.tasks:
+        return False
+    cluster.operator.add(as_replica=True)
+    return True
+
+
+def _promote_replica(cluster: Cluster, random: Random) -> bool:
+    replicas = sorted(cluster.operator.replicas.intersection(cluster.members()))
+    if not replicas or cluster.operator.tasks or cluster.destroyed:
+        return False
+    cluster.operator.promote(random.choice(replicas))
+    return True
+
+
 def _remove_member(cluster: Cluster, random: Random) -> bool:
     voters = cluster.voters()
     if len(voters) <= 3 or cluster.operator.tasks or cluster.destroyed:
@@ -598,10 +613,17 @@ def draw_schedule(
     return faults
 
 
+REPLICA_FAULTS: Final = {
+    "replica added": _add_replica,
+    "replica promoted": _promote_replica,
+}
+"""What an operator does with replicas, in the runs of clusters that span sites."""
+
+
 def arm(cluster: Cluster, faults: Sequence[Fault]) -> None:
     """Schedule each of `faults` to be injected into `cluster` at its time."""
     kinds = KINDS | CROSSINGS | DEGRADATIONS | HARDSHIPS | BACKUP_FAULTS
-    kinds |= ACCOUNT_CHANGES | LONG_APPLIES
+    kinds |= ACCOUNT_CHANGES | LONG_APPLIES | REPLICA_FAULTS
 
     def strike(fault: Fault) -> None:
         inject = kinds[fault.kind]

@@ -22,6 +22,7 @@ from kvdb.simulation.backups import watch_backup
 from kvdb.simulation.checks import linearizability, serializability, stale_reads
 from kvdb.simulation.checks.history import Kind, Operation, Result
 from kvdb.simulation.checks.linearizability import Violation
+from kvdb.simulation.checks.preference import require_preferred_leader
 from kvdb.simulation.cluster import LOOK_SECONDS, Cluster, Plan
 from kvdb.simulation.faults import Fault, arm, mend
 from kvdb.simulation.machine import CORRUPT_STORE, ROLLED_BACK
@@ -140,9 +141,11 @@ def _run(cluster: Cluster, case: Case) -> None:
         watcher.whims = False
     mend(cluster)
     cluster.trace("all faults are repaired")
-    cluster.run_until(lambda: _is_at_rest(cluster), MEND_SECONDS)
-    if not _is_at_rest(cluster):
-        raise Violation(f"not settled in {MEND_SECONDS:g} s: {_unrest(cluster)}")
+    _settle(cluster)
+    if any(case.plan.priorities):
+        # The checks below expect the leader to stay.
+        require_preferred_leader(cluster)
+        _settle(cluster)
     for machine in cluster.machines.values():
         if machine.is_up and ROLLED_BACK in machine.excuses:
             raise Violation(f"the older copy of member {machine.node_id} was accepted")
@@ -172,6 +175,12 @@ def _run(cluster: Cluster, case: Case) -> None:
         cluster.counts[FEW_RESULTS] += 1
 
 
+def _settle(cluster: Cluster) -> None:
+    cluster.run_until(lambda: _is_at_rest(cluster), MEND_SECONDS)
+    if not _is_at_rest(cluster):
+        raise Violation(f"not settled in {MEND_SECONDS:g} s: {_unrest(cluster)}")
+
+
 def _is_at_rest(cluster: Cluster) -> bool:
     return _unrest(cluster) is None
 
@@ -192,8 +201,9 @@ def _unrest(cluster: Cluster) -> str | None:
     core, store = leader.node.pump.raw_node.raft, leader.node.replica.store
     if store.applied_index != core.log.last_index():
         return "the leader has unapplied entries"
-    if store.conf_state.learners:
-        return f"learners {store.conf_state.learners} were not promoted"
+    learners = store.conf_state.learners
+    if joining := [node for node in learners if not store.members[node].replica]:
+        return f"learners {joining} were not promoted"
     for node_id in store.members:
         node = cluster.machines[node_id].node
         if node is None or cluster.machines[node_id].is_stopping:

@@ -20,7 +20,14 @@ from kvdb.simulation.backups import BACKUP_FAULTS
 from kvdb.simulation.cluster import Plan
 from kvdb.simulation.crossings import CROSSINGS
 from kvdb.simulation.degradations import DEGRADATIONS
-from kvdb.simulation.faults import HARDSHIPS, KINDS, LONG_APPLIES, Fault, draw_schedule
+from kvdb.simulation.faults import (
+    HARDSHIPS,
+    KINDS,
+    LONG_APPLIES,
+    REPLICA_FAULTS,
+    Fault,
+    draw_schedule,
+)
 from kvdb.simulation.run import FIRST_FAULT, Case
 from kvdb.simulation.workload.clients import Workload
 
@@ -86,6 +93,11 @@ BESIDE_BACKUPS: Final = (
 BACKUP_SHARE: Final = 1 / 2
 """The duration of a run with a backup, as a share of that of other runs."""
 
+FIRST_SITES_SEED: Final = 56
+SITES_REMAINDERS: Final = (16, 19)
+"""From `FIRST_SITES_SEED` on, seeds with these remainders modulo 20 have leader
+priorities and replicas.  Those that end in 9 have `DEGRADATIONS` too."""
+
 REACHED: Final = (
     *(f"fault: {kind}" for kind in sorted(KINDS | CROSSINGS | DEGRADATIONS)),
     *(f"fault: {kind}" for kind in HARDSHIPS | LONG_APPLIES),
@@ -104,11 +116,14 @@ REACHED: Final = (
     "times that had to be restorable",
     "vanished backups reported",
     "connections to a twin",
+    "handovers to a priority at rest",
     "leaders elected during a hardship",
     "liveness probes answered",
     "long entries interrupted",
     "reads within a long entry",
     "renewals confirmed by a lagging member",
+    "replicas added",
+    "replicas promoted",
     "requests completed during a hardship",
     "senders paused by a line",
     "backups restored",
@@ -236,10 +251,34 @@ def draw_case(seed: int, seconds: float = SECONDS) -> Case:
     ]
     if seed % 10 in DEGRADED_DIGITS:
         plan, faults = _degrade(plan, faults, last)
-    return Case(
+    case = Case(
         plan=plan,
         faults=sorted(faults, key=lambda fault: fault.at),
         seconds=seconds,
+    )
+    if seed >= FIRST_SITES_SEED and seed % 20 in SITES_REMAINDERS:
+        return across_sites(case)
+    return case
+
+
+def across_sites(case: Case) -> Case:
+    """
+    Give the members of `case` leader priorities, of which some may be equal, and add
+    replicas to the cluster: one before the faults, and perhaps one during them.
+    """
+    random = Random(f"{case.plan.seed} sites")
+    priorities = [0, random.choice([0, 1, 2]), 2]
+    random.shuffle(priorities)
+    faults = [Fault(FIRST_FAULT * 0.9, "replica added", 0), *case.faults]
+    faults += [
+        Fault(random.uniform(FIRST_FAULT, case.seconds), kind, random.getrandbits(32))
+        for kind in REPLICA_FAULTS
+        if random.random() < 0.5
+    ]
+    return evolve(
+        case,
+        plan=evolve(case.plan, priorities=tuple(priorities)),
+        faults=sorted(faults, key=lambda fault: fault.at),
     )
 
 
