@@ -702,8 +702,8 @@ class Database(Protocol):
 
     def transfer_leadership(self, to: int | None) -> Deferred[int]:
         """
-        Transfer leadership to `to`, or to the most caught-up voter; fires with the new
-        leader's id.
+        Transfer leadership to `to`, or to the best other voter; fires with the new
+        leader's id.  Leader priorities do not undo the transfer for some minutes.
 
         @raise UnknownMember, Unavailable: leadership was not transferred.
         """

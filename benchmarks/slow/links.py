@@ -95,6 +95,7 @@ class Relay:
         self._pids = pids
         self._bits_per_second: int | None = None
         self._delay_seconds = 0.0
+        self._distant: int | None = None
         self._longest_stall = 0.0
         self._links: dict[tuple[int, int], Link] = defaultdict(Link)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -121,8 +122,18 @@ class Relay:
         )
         return int(listener.getsockname()[1])
 
-    def slow_down(self, bits_per_second: int | None, round_trip_seconds: float) -> None:
-        """Set the bandwidth (None for no limit) and the round trip of every link."""
+    def slow_down(
+        self,
+        bits_per_second: int | None,
+        round_trip_seconds: float,
+        only: int | None = None,
+    ) -> None:
+        """
+        Set the bandwidth (None for no limit) and the round trip of every link.
+
+        @param only: if given, only the links of this member get the round trip.
+        """
+        self._distant = only
         self._bits_per_second = bits_per_second
         self._delay_seconds = round_trip_seconds / 2
         self._loop.call_soon_threadsafe(self._spawn, self._watch_for_stalls())
@@ -170,18 +181,24 @@ class Relay:
                     return  # the caller has closed already, or is no member
                 await self._loop.sock_connect(callee, (LOOPBACK, port))
                 async with asyncio.TaskGroup() as group:
-                    for sender, receiver, link in (
-                        (caller, callee, self._links[source, number]),
-                        (callee, caller, self._links[number, source]),
+                    for sender, receiver, ends in (
+                        (caller, callee, (source, number)),
+                        (callee, caller, (number, source)),
                     ):
                         chunks: _Chunks = asyncio.Queue(MAX_CHUNKS_IN_FLIGHT)
-                        group.create_task(self._read(sender, link, chunks))
+                        group.create_task(self._read(sender, ends, chunks))
                         group.create_task(self._deliver(chunks, receiver))
             except* OSError:
                 pass  # a refusal or a reset reaches the other side as a close
 
-    async def _read(self, sender: socket.socket, link: Link, chunks: _Chunks) -> None:
-        """Pass the bytes of `sender` through `link`; an empty chunk marks their end."""
+    async def _read(
+        self, sender: socket.socket, ends: tuple[int, int], chunks: _Chunks
+    ) -> None:
+        """
+        Pass the bytes of `sender` through the link between the members `ends`.  An
+        empty chunk marks their end.
+        """
+        link = self._links[ends]
         while True:
             size = MAX_CHUNK_BYTES
             if self._bits_per_second:
@@ -189,7 +206,8 @@ class Relay:
                 size = min(size, int(self._bits_per_second / 8 * QUEUE_SECONDS))
             data = await self._loop.sock_recv(sender, size)
             sent_at = link.send(len(data), self._bits_per_second, self._loop.time())
-            await chunks.put((sent_at + self._delay_seconds, data))
+            delay = self._delay_seconds if self._distant in (None, *ends) else 0.0
+            await chunks.put((sent_at + delay, data))
             if not data:
                 return
             await asyncio.sleep(sent_at - QUEUE_SECONDS - self._loop.time())

@@ -313,7 +313,8 @@ _MEMBERS: Final[dict[str, Json]] = {
     ),
     "PeerUrl": record("A member's new peer URL.", {"url": PEER_URL}),
     "LeaderChoice": record(
-        "The next leader.  Without an `id`, the current leader chooses.",
+        "The next leader.  Without an `id`, the current leader chooses.  Leader"
+        " priorities do not undo the transfer for 5 minutes.",
         {},
         {"id": nullable(integer("The id of a voter."))},
     ),
