@@ -75,7 +75,11 @@ async def show(session: Session) -> int:
 @click.argument("node", metavar="[ID]", type=ID, required=False)
 @short_job
 async def transfer(session: Session, node: int | None) -> None:
-    """Transfer leadership to member ID; by default, to the most up-to-date voter."""
+    """
+    Transfer leadership to member ID; by default, to the best other voter.
+
+    A member with a higher --leader-priority takes it back only after some minutes.
+    """
     found = await session.client.transfer_leadership(node)
     session.result({"leader": found}, f"member {found} leads")
 
