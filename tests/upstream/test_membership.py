@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvdb.store.releases import MAX_VERSION
 from tests.node.cluster import url
 from tests.upstream.members import Client, after_power_loss, three
 
@@ -13,7 +14,17 @@ def learners(client):
 
 def add(client):
     client.cluster.add(4)
+    client.cluster.versions = dict.fromkeys(client.cluster.machines, MAX_VERSION)
     return client.call("MemberAdd", peerURLs=[url(4)], isLearner=True).member.ID
+
+
+def add_and_promote(client):
+    learner = add(client)
+    client.cluster.machines[4].start()
+    client.cluster.run(2)
+    assert learners(client) == [url(4)]
+    client.call("MemberPromote", ID=learner)
+    assert 4 in client.node.replica.store.conf_state.voters
 
 
 def test_a_learner_that_never_started_is_not_promoted():
@@ -38,9 +49,7 @@ def test_a_new_peer_url_does_not_promote_a_learner():
 @pytest.mark.parametrize("flushed", [False, True])
 def test_a_promotion_and_a_removal_survive_a_restart(flushed):
     cluster, leader, follower = three()
-    add(leader)
-    cluster.machines[4].start()
-    cluster.until(lambda: 4 in leader.node.replica.store.conf_state.voters)
+    add_and_promote(leader)
     [removed] = {1, 2, 3} - {one.node.pump.node_id for one in (leader, follower)}
     cluster.result(leader.node.remove_member(removed))
     cluster.until(cluster.machines[removed].is_down)
@@ -58,9 +67,7 @@ def test_a_promotion_and_a_removal_survive_a_restart(flushed):
 def test_a_member_can_be_added_while_another_is_down():
     cluster, leader, follower = three()
     cluster.machines[follower.node.pump.node_id].stop()
-    add(leader)
-    cluster.machines[4].start()
-    cluster.until(lambda: 4 in leader.node.replica.store.conf_state.voters)
+    add_and_promote(leader)
     assert Client(cluster, cluster.node(4)).put(b"a") == 2
 
 

@@ -135,6 +135,25 @@ class Capabilities(PumpObserver):
             "Start these members with this member's release, then retry.",
         )
 
+    def require_or_defer(self, version: int) -> None:
+        """
+        Like `require`, for a caller that does without the feature beside an earlier
+        release, and must not do so merely because a member is down.
+
+        @raise NotCapable: a member is known to run an earlier release.
+        @raise Unavailable: the release of some member is unknown.
+        """
+        try:
+            self.require(version)
+        except NotCapable as error:
+            if self.has_met_earlier_than(version):
+                raise
+            why = _explain(self._members_below(version), version)
+            raise Unavailable(
+                f"the release of some member is unknown: {why}",
+                "Start or remove these members, then retry.",
+            ) from error
+
     def warnings(self) -> Iterator[str]:
         """Yield a warning if features are off because some member is not upgraded."""
         newest = NEWEST_STORED_VERSION

@@ -239,7 +239,7 @@ class Membership(PumpObserver):
         def encode(session: int, sequence: int, time_ms: int) -> bytes:
             match = check()
             if replica:
-                self.capabilities.require(REPLICAS_VERSION)
+                self.capabilities.require_or_defer(REPLICAS_VERSION)
             # Earlier releases cannot decode the proposer's checks in an entry, so the
             # checks are included only once all members are upgraded.
             is_known = self.capabilities.has(JUDGED_VERSION)

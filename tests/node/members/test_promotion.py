@@ -9,6 +9,7 @@ from kvdb.database import (
     NotALearner,
     NotCapable,
     NotCaughtUp,
+    Unavailable,
     UnknownMember,
 )
 from kvdb.health import Ability, Condition
@@ -157,3 +158,15 @@ def test_there_are_no_replicas_beside_an_earlier_release() -> None:
     cluster.result(node.add_member(REPLICA, url(REPLICA)))
     with pytest.raises(NotCapable):
         cluster.result(node.promote_member(REPLICA))
+
+
+def test_a_founder_that_has_not_started_is_not_taken_for_an_earlier_release() -> None:
+    """etcd's API would answer `NotCapable` by adding a member that gets a vote."""
+    cluster = Cluster(3)
+    cluster.machines[3].stop()
+    cluster.versions = dict.fromkeys([1, 2], REPLICAS_VERSION)
+    node = cluster.leader()
+    with pytest.raises(Unavailable, match="member 3 has not been connected"):
+        cluster.result(node.add_member(REPLICA, url(REPLICA), replica=True))
+    cluster.versions[3] = REPLICAS_VERSION
+    cluster.result(node.add_member(REPLICA, url(REPLICA), replica=True))
