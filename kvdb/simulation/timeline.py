@@ -32,6 +32,10 @@ ROUNDING_SECONDS: Final = 1e-6
 MAX_BUSY_SECONDS: Final = 1.0
 """How far a slow CPU can put a machine's clock ahead of virtual time."""
 
+MAX_TURNS_AT_ONCE: Final = 1000
+"""How many timers without a delay a machine may set at one moment of virtual time,
+before further ones wait for the CPU time that it has used."""
+
 
 @implementer(IDelayedCall)
 class Timer:
@@ -55,7 +59,9 @@ class Timer:
         clock = self._clock
         self.time = clock.peek() + delay
         self._token += 1
-        if clock.work_seconds:
+        # Timers from a time with a slow CPU still wait when that has ended.  A program
+        # that polls for one of them would otherwise keep virtual time from passing.
+        if clock.work_seconds or (not delay and clock.count_turn() > MAX_TURNS_AT_ONCE):
             delay += clock.busy_seconds
         clock.timeline.at(
             clock.timeline.now + delay / clock.rate, self._due, self._token, clock.life
@@ -174,6 +180,8 @@ class MachineClock:
     is_blocked: bool = field(default=False, kw_only=True)
     _base: float = 0.0
     _since: float = 0.0
+    _turns: int = 0
+    _turns_at: float = 0.0
 
     def seconds(self) -> float:
         if self.work_seconds and self.busy_seconds < MAX_BUSY_SECONDS:
@@ -183,6 +191,13 @@ class MachineClock:
     def spend(self, seconds: float) -> None:
         """Make the current event take `seconds` longer."""
         self.reached = self.peek() + seconds
+
+    def count_turn(self) -> int:
+        """Count a timer without a delay, and return how many were set at this time."""
+        if self._turns_at != self.timeline.now:
+            self._turns, self._turns_at = 0, self.timeline.now
+        self._turns += 1
+        return self._turns
 
     def end_event(self) -> None:
         """Finish an event, and hold back the next one for the time that it has used."""

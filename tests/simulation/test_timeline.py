@@ -29,6 +29,23 @@ def test_with_a_slow_cpu_work_takes_time_and_delays_the_next_turn():
     assert turns == [0.5]
 
 
+def test_polling_for_a_timer_from_a_slow_time_lets_the_time_pass():
+    timeline = Timeline()
+    clock = MachineClock(timeline, lambda: None, work_seconds=0.25)
+    clock.seconds()
+    awaited = clock.callLater(0, lambda: None)
+    clock.work_seconds = 0.0
+
+    def poll():
+        assert timeline.events < 10_000, "the time stands still"
+        if awaited.active():
+            clock.callLater(0, poll)
+
+    poll()
+    timeline.run(1.0)
+    assert awaited.called
+
+
 def test_on_a_machine_that_blocks_events_wait_in_order_for_earlier_work():
     timeline = Timeline()
     clock = MachineClock(timeline, lambda: None, blocks=True)
