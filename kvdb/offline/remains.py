@@ -130,7 +130,7 @@ def read_remains(directory: str) -> Iterator[Remains]:
     Lock the data directory of a stopped member, and open what can be read of it.
 
     @raise DirectoryInUse: the member is running.
-    @raise EngineError: nothing of the store can be read.
+    @raise EngineError: no key of the store can be read.
     @raise PartsDiffer: the store belongs to another log.
     @raise UnusableDirectory: the directory has no store.
     """
@@ -145,6 +145,8 @@ def read_remains(directory: str) -> Iterator[Remains]:
         if reader.guessed_manifest:
             damage.append(f"{path}/CURRENT is bad: {reader.guessed_manifest} is used")
         engine = DamagedOverlay.over(reader)
+        if engine.lost_keys() == [KeyRange(b"", None)]:
+            raise reader.refusal()
         store = open_store(engine, path)
         found = Remains(lock, store, damage, engine.lost_kinds(), engine.lost_keys())
         if reader.lost:

@@ -8,6 +8,7 @@ import re
 import shutil
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -24,7 +25,8 @@ from kvdb.store.codecs.record_codec import decode_record
 from kvdb.store.commands import Command, Condition, ConditionKind, Delete, Put, Record
 from kvdb.store.engine.base import EngineError
 from kvdb.store.engine.memory import MemoryEngines
-from kvdb.store.engine.rocks import RocksEngines
+from kvdb.store.engine.rescue_reader import RescueReader
+from kvdb.store.engine.rocks import RocksEngine, RocksEngines
 from kvdb.store.pair_kinds import RECORDS
 from kvdb.store.store import Store
 from kvdb.transfer.member_source import member_source
@@ -198,6 +200,37 @@ def test_a_bad_block_revives_no_older_record(tmp_path: Path) -> None:
     assert status(result) == 0
     named = json.loads(result.stdout)["lost_keys"][0]
     assert named["start"] < "/050" < named["end"]
+
+
+@pytest.mark.parametrize("flushes", [(200,), (190, 200)])
+def test_a_store_without_a_readable_key_is_refused(
+    tmp_path: Path, flushes: tuple[int, ...]
+) -> None:
+    member = member_of(tmp_path / "m", puts(200), *flushes)
+    max(member.glob("store/*/*.sst")).write_bytes(b"")
+    with pytest.raises(EngineError, match=r"\.sst.*its keys cannot be rescued"):
+        rescue(member, skip=True, unsecured=True)
+
+
+def test_bad_properties_of_a_file_lose_only_its_keys(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvdb.store.engine.rocks.BULK_FILE_BYTES", 20_000)
+    engine = RocksEngine(str(tmp_path / "engine"), is_bulk=True)
+    for version in (0, 1):
+        records = {b"k%03d" % n: value_of(n, version) for n in range(300)}
+        engine.write(records)
+        engine.flush()
+    engine._db.compact_range(None, None)
+    engine.close()
+    path = min(tmp_path.glob("engine/*.sst"))
+    path.write_bytes(path.read_bytes().replace(b"num.data", b"zum.data"))
+    (tmp_path / "scratch").mkdir()
+    with closing(RescueReader(engine.path, str(tmp_path / "scratch"))) as reader:
+        [lost] = reader.lost
+        found = dict(reader.scan(b"k", b"l"))
+    assert found == {key: value for key, value in records.items() if key not in lost}
+    assert len(found) > 150
 
 
 def test_the_log_ends_at_an_entry_that_needs_a_lost_key(tmp_path: Path) -> None:

@@ -32,6 +32,12 @@ _PRECISION_BYTES: Final = 128
 _MANIFEST: Final = re.compile(r"MANIFEST-\d+")
 _DAMAGE: Final = re.compile(r"Corruption|Input/output error|No such file")
 
+_BAD_FILE: Final = re.compile(r"\.sst|properties unsorted")
+"""
+Matches RocksDB's errors about a file of records.  The one about a file's properties,
+which are parsed before their checksum is verified, wrongly names the manifest.
+"""
+
 
 @define(slots=True, eq=False)
 class RescueReader(RocksReader):
@@ -46,22 +52,25 @@ class RescueReader(RocksReader):
 
     lost: Sequence[KeyRange] = field(init=False, default=())
     guessed_manifest: str = field(init=False, default="")
+    _last_failure: str = field(init=False, default="")
 
     def __attrs_post_init__(self) -> None:
         RocksReader.__attrs_post_init__(self)
         try:
             self.lost = merged(self._find_lost())
-            if self.lost == [KeyRange(b"", END)]:
-                raise self._error(ValueError(self._seek(b"")[0]))
         except BaseException:
             self.close()
             raise
+
+    def refusal(self) -> Exception:
+        """Return the error for a store whose `lost` ranges leave nothing to rescue."""
+        return self._error(ValueError(self._last_failure.strip()))
 
     def _open(self, options: Options) -> None:
         try:
             RocksReader._open(self, options)
         except EngineError as error:
-            if ".sst" not in str(error):
+            if not _BAD_FILE.search(str(error)):
                 raise
             # The manifest is intact, but a whole file is bad.  Without this check, only
             # the reads in that file's range of keys fail, as for a bad block.
@@ -105,8 +114,9 @@ class RescueReader(RocksReader):
             while (key := iterator.key()) is not None:
                 last = key
                 iterator.next()
-            if not self._failure(iterator):
+            if not (failure := self._failure(iterator)):
                 return
+            self._last_failure = failure
             start = low if last is None else last + b"\0"
             low = self._end_of_block(start)
             yield KeyRange(start, low)
