@@ -46,6 +46,7 @@ WRONG: Final[dict[str, tuple[Any, ...]]] = {
     "previous": (*NO_FLAGS, None),
     "of_leader": (*NO_FLAGS, None),
     "reverse": (*NO_FLAGS, None),
+    "learner": (*NO_FLAGS, None),
     "advance": (*NO_FLAGS, None),
     "revision": NO_NUMBERS,
     "if_revision": NO_NUMBERS,

@@ -76,7 +76,9 @@ def test_who_may_call_each_method(member, name):
     request = filled(METHODS[BY_NAME[name]].request)
     if name == "Watch":
         request = WatchRequest(create_request={"key": b"/x"})
-    member.database.add_member = lambda *_: fail(MembershipRefused("it is no cluster"))
+    member.database.add_member = lambda *_, **__: fail(
+        MembershipRefused("it is no cluster")
+    )
     users = ["nobody", "reader", "writer", "both", "root"]
     allowed = [one for one in users if not is_denied(call(member, one, name, request))]
     assert allowed == [*USERS[name], "root"]

@@ -138,6 +138,8 @@ def test_report():
         time_ms=22,
         options=(("tick", 23),),
         history=HistoryReport(24, 25),
+        leader_priority=26,
+        chosen_term=27,
         backup=BackupReport(
             url_digest=17,
             index=18,
@@ -182,6 +184,8 @@ def test_report():
         "bytes of history": 24,
         "where a leader": 25,
         "length of the name of the backup's history": b"ours",
+        "its `--leader-priority": 26,
+        "the term whose leader": 27,
     }
     assert laid_out("Reports", values) == encode_report(report)
 

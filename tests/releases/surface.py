@@ -88,6 +88,7 @@ REQUESTS = [
     ("DELETE /7", None),
     ("POST /_/members", {"id": 8, "url": "http://127.0.0.1:1"}),
     ("PUT /_/members/8", {"url": "http://127.0.0.1:2"}),
+    ("POST /_/members/8/promote", None),
     ("DELETE /_/members/8", None),
 ]
 """One for each endpoint at least, in this order; ID is that of the lease."""

@@ -4,6 +4,7 @@ import pytest
 
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.database import NoSpace, Unavailable
+from kvdb.node.storage.history_space import DIP_SECONDS
 from kvdb.peer.snapshots import SnapshotRefused
 from kvdb.raft.messages import Message, MessageType
 from kvdb.store.commands import (
@@ -73,7 +74,7 @@ def test_history_gives_way_unless_all_of_it_is_to_be_kept(history):
     for _ in range(8):
         cluster.put(node, b"k", bytes(MIB))
     leave(cluster, MIB, node)
-    cluster.run(1)
+    cluster.run(DIP_SECONDS + 1)
     assert node.store.compacted_revision == (node.store.revision if history else 0)
 
 
