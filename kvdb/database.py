@@ -9,7 +9,7 @@ after `OutcomeUnknown` the request may still be applied.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from attrs import frozen
 from twisted.internet.defer import Deferred
@@ -210,6 +210,13 @@ class BackupStatus:
     warning: str | None = None
     history: str | None = None
     encrypted: bool = False
+
+
+PLAIN_DOWNLOAD: Final = (
+    "a client downloads a backup that is not encrypted, although the continuous backup"
+    ' is: "kvdbctl snapshot save --recipient" saves an encrypted one'
+)
+"""The warning of a member that has a `--backup-recipient` and serves a backup."""
 
 
 @frozen(slots=True)

@@ -232,7 +232,7 @@ class ClusterCalls:
         stale: bool = False,
     ) -> int:
         """
-        Write a backup of the whole store to `file`.
+        Write a backup of the whole store to `file`, without encrypting it.
 
         @param progress: called with the number of bytes written so far.
         @param stale: save the local state of one member, which may be out of date,

@@ -12,6 +12,7 @@ from typing import Any
 
 import grpc
 import pytest
+from attrs import evolve
 from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
@@ -22,6 +23,7 @@ from kvdb.access.rules import Access
 from kvdb.bolt.records import KEYS, META_BUCKET
 from kvdb.bolt.writer import BoltWriter, Bucket
 from kvdb.client.errors import Refused
+from kvdb.database import BackupStatus
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.messages import (
     LeaseTimeToLiveRequest,
@@ -37,7 +39,7 @@ from kvdb.transfer.backup_source import backup_source
 from kvdb.transfer.key_source import SourceKey
 from tests.etcd.real_etcd import etcd_member
 from tests.support.grpc_methods import method
-from tests.support.local_database import LocalDatabase
+from tests.support.local_database import LocalDatabase, Server
 
 MANY = 3000
 LEASE = 77
@@ -157,6 +159,29 @@ def test_a_warning_that_an_access_file_is_left_out(has_file: bool) -> None:
     with capturedLogs() as events:
         assert list(Maintenance(backend)._snapshot(SnapshotRequest()))
     assert any("access file" in formatEvent(one) for one in events) == has_file
+
+
+@pytest.mark.parametrize("encrypted", [False, True])
+def test_a_warning_that_a_download_is_not_encrypted(encrypted, monkeypatch) -> None:
+    server = Server()
+    status = evolve(
+        server.database.status(), backup=BackupStatus("/b", encrypted=encrypted)
+    )
+    monkeypatch.setattr(LocalDatabase, "status", lambda _: status)
+    backend = Backend(
+        server.database, server.clock, Turns(server.clock), Permissions(None)
+    )
+    with capturedLogs() as events:
+        assert list(Maintenance(backend)._snapshot(SnapshotRequest()))
+        for agent in (b"curl/8", b"kvdb-client/1"):
+            talk = server.connect()
+            talk.say(
+                b"GET /_/snapshot HTTP/1.1\r\nHost: h\r\nUser-Agent: %b\r\n\r\n" % agent
+            )
+            server.clock.advance(0)
+            assert talk.transport.value().startswith(b"HTTP/1.1 200")
+            talk.hang_up()
+    assert sum("not encrypted" in formatEvent(one) for one in events) == 2 * encrypted
 
 
 def test_a_damaged_file(snapshot: bytes) -> None:

@@ -19,6 +19,7 @@ from twisted.internet.defer import inlineCallbacks
 from twisted.logger import Logger
 
 from kvdb.access.rights import ADMIN, ANY_ROLE
+from kvdb.database import PLAIN_DOWNLOAD
 from kvdb.etcd import errors
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.calls import Caller, Responses, Services
@@ -245,6 +246,9 @@ class Maintenance:
                     " an etcd that is restored from it may admit every client, until"
                     " you create accounts there and enable them"
                 )
+            continuous = self.backend.database.status().backup
+            if continuous is not None and continuous.encrypted:
+                log.warn(PLAIN_DOWNLOAD)
             sent = 0
             for piece in backup.pieces:
                 sent += len(piece)

@@ -18,7 +18,7 @@ from twisted.internet.defer import inlineCallbacks
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
-from kvdb.database import Backup
+from kvdb.database import PLAIN_DOWNLOAD, Backup
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.streaming import Sink, Source, StreamingResponse
@@ -43,7 +43,12 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
     check_query(request.args, ("consistency",))
     if consistency_of(request.args):
         yield from context.wait(request, context.database.read_barrier())
+    continuous = context.database.status().backup
     backup = context.database.open_backup()
+    # kvdbctl encrypts what it receives, or warns by itself.
+    is_own = (request.header("user-agent") or "").startswith("kvdb-client/")
+    if continuous is not None and continuous.encrypted and not is_own:
+        log.warn(PLAIN_DOWNLOAD)
     name = f"kvdb-{backup.cluster_id:016x}-{backup.revision}.backup"
     headers = {
         b"content-type": BACKUP_TYPE,
