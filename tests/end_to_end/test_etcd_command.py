@@ -121,8 +121,12 @@ def test_a_learner_joins_in_the_steps_of_kubeadm(link):
         "--initial-cluster-state=existing",
     )
     link.start(*listening(clients[1], peers[1]), *joining).wait_ready()
+    assert ask("GET", f"{clients[1]}/readyz").status == 503
+    # kubeadm repeats the promotion until the learner has caught up.
+    body = json.dumps({"ID": str(learner)}).encode()
+    url = f"{clients[0]}/v3/cluster/member/promote"
+    until(lambda: ask("POST", url, body).status == 200, "it is promoted")
     until(lambda: ask("GET", f"{clients[1]}/readyz").status == 200, "it is a voter")
-    link.etcdctl(clients[0], *promote)
 
 
 def test_only_a_member_with_a_majority_of_its_own_cluster_is_ready(link):
