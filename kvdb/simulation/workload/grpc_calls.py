@@ -16,6 +16,7 @@ from ngh2 import (
     Connection,
     ConnectionStateError,
     DataReceived,
+    GoAwayReceived,
     NGH2Error,
     ResponseReceived,
     Role,
@@ -52,6 +53,7 @@ class GrpcConnection(Protocol):
         self.authorization = ""
         self._http2 = Connection(Role.CLIENT)
         self._stream = 0
+        self._is_sent_away = False
         self._method = ""
         self._reader = MessageReader()
         self._status: tuple[int, str] | None = None
@@ -101,8 +103,15 @@ class GrpcConnection(Protocol):
             events = self._http2.events()
             self._flush()
         except NGH2Error as error:
+            if self._is_sent_away and isinstance(error, ConnectionStateError):
+                # After a GOAWAY, the library ends the connection with its last call,
+                # and takes none of the frames that were still on their way.
+                self.transport.abortConnection()  # type: ignore[union-attr]
+                return
             raise AssertionError(f"the server violates HTTP/2: {error!r}") from error
         for event in events:
+            if isinstance(event, GoAwayReceived) and not event.error_code:
+                self._is_sent_away = True
             if getattr(event, "stream_id", 0) != self._stream:
                 continue  # an earlier call
             if isinstance(event, DataReceived):
