@@ -44,6 +44,7 @@ from kvdb.store.commands import (
     Compact,
     Delete,
     EndLease,
+    ForgetLeases,
     GrantLease,
     LeaseCommand,
     OutcomeStatus,
@@ -145,6 +146,7 @@ def largest() -> Iterator[Command]:
     yield Transaction(success=leased)
     yield RenewLease(LEASE)
     yield RenewLeases((LEASE,) * 1000)
+    yield ForgetLeases((LEASE,) * 1000)
     yield RecordVersion(8)
     yield AdvanceLeaseClock(1, 2**64 - 1)
     yield EndLease(LEASE)
