@@ -45,6 +45,12 @@ expected-statuses = ["2xx", "3xx", 404, 409, 410, 412, 422]
 
 [checks.negative_data_rejection]
 expected-statuses = [400, 404, 405, 409, 412, 414]
+
+# Added members never start, so their promotion is rightly refused as temporary.
+[[operations]]
+include-path = "/_/members/{id}/promote"
+checks.not_a_server_error.expected-statuses = ["2xx", "3xx", "4xx", 503]
+checks.positive_data_acceptance.expected-statuses = [404, 409, 422, 503]
 """
 
 

@@ -358,6 +358,9 @@ async def add_and_remove_a_learner(lane: Lane) -> None:
     await lane.client.add_member(member, first_url)
     await lane.client.update_member(member, second_url)
     await lane.client.remove_member(member)
+    # No added member ever starts, so this asks for a promotion that is refused.
+    with suppress(Refused, NotFound):
+        await lane.client.promote_member(member)
     # Each of the two changes also has a path that earlier releases offered.
     await lane.request("POST", f"/{member + 1}", first_url.encode(), status=204)
     await lane.request("DELETE", f"/{member + 1}", status=204)
