@@ -29,7 +29,7 @@ from tests.year.census import Census, growing, table, take_census
 from tests.year.etcd_calls import JSON_PATHS, tcp_agent
 from tests.year.etcd_work import LEASE_SECONDS, EtcdOperations
 from tests.year.residents import Residents
-from tests.year.small_bounds import SETTINGS, make_bounds_small
+from tests.year.small_bounds import CONSTANTS, SETTINGS, make_bounds_small
 from tests.year.virtual_cluster import VirtualCluster
 from tests.year.workload import Lane, Workload
 
@@ -48,6 +48,16 @@ REMOVED_MEMBERS: Final = (
 """
 The only counts that may grow.  A cluster remembers the id of each member that was
 removed, so that this member can never come back with its old log.
+"""
+
+CACHED_RECORDS: Final = "members: items in Records."
+MOST_CACHED_RECORDS: Final = (
+    3 * CONSTANTS["store.ranges.block_cache.MAX_HOT_BYTES"] // 112
+)
+"""
+A member caches a block of keys only once it has read it often, which may first happen
+late in a run.  So these counts are compared with what fits into the caches of three
+members, in which each key takes at least 112 bytes.
 """
 
 
@@ -140,6 +150,12 @@ def test_nothing_grows_while_the_live_data_stays_the_same(seed: int) -> None:
     shown = [one for one in sorted(censuses[-1]) if main.match(one)]
     print(f"\n{heading}\n{table(censuses, shown)}")
     grown = [name for name in growing(censuses) if name not in REMOVED_MEMBERS]
+    grown = [
+        name
+        for name in grown
+        if not name.startswith(CACHED_RECORDS)
+        or censuses[-1][name] > MOST_CACHED_RECORDS
+    ]
     assert not grown, f"{heading}\n{table(censuses, grown)}"
 
 
