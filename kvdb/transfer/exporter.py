@@ -22,7 +22,7 @@ from kvdb.client.errors import Compacted
 from kvdb.client.model import Page
 from kvdb.common.escaping import json_escape, printable
 from kvdb.transfer.caller import Caller
-from kvdb.transfer.formats.json_lines import END_FIELDS, header_fields, key_fields
+from kvdb.transfer.formats.json_lines import END_FIELDS, header_fields, key_line
 from kvdb.transfer.key_source import KeySource, SourceKey, SourcePage
 
 
@@ -63,6 +63,10 @@ def _source_page(page: Page[bytes]) -> SourcePage:
     return SourcePage(page.revision, 0, entries)
 
 
+def _line(fields: dict[str, Any]) -> bytes:
+    return json.dumps(fields, ensure_ascii=False).encode() + b"\n"
+
+
 async def write_export(
     caller: Caller,
     source: KeySource,
@@ -76,18 +80,18 @@ async def write_export(
     @param on_terminal: whether to escape all characters that are not printable.
     """
 
-    def write_lines(objects: Iterable[dict[str, Any]]) -> None:
-        lines = (json.dumps(fields, ensure_ascii=False) for fields in objects)
+    def write_lines(lines: Iterable[bytes]) -> None:
         if on_terminal:
-            lines = (printable(line, json_escape) for line in lines)
-        write("".join(f"{line}\n" for line in lines).encode())
+            texts = (printable(line[:-1].decode(), json_escape) for line in lines)
+            lines = (f"{text}\n".encode() for text in texts)
+        write(b"".join(lines))
 
     revision = count = 0
     async for page in source.pages(prefix):
         # The header waits for the first page, so that a refused export prints nothing.
-        header = [] if count else [header_fields(prefix)]
-        write_lines([*header, *map(key_fields, page.entries)])
+        header = [] if count else [_line(header_fields(prefix))]
+        write_lines([*header, *map(key_line, page.entries)])
         revision, count = page.revision, count + len(page.entries)
         await caller.sleep(0)  # a backup is read without waiting, so admit Ctrl-C here
-    write_lines([END_FIELDS])
+    write_lines([_line(END_FIELDS)])
     return revision, count

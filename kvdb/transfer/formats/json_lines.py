@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import io
 import json
+from base64 import b64encode
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final
 
@@ -41,6 +42,8 @@ The maximum length of a line of JSON Lines.  It suffices for the longest value t
 member can store, even if each byte takes six characters to escape.
 """
 
+_quoted: Final = json.JSONEncoder(ensure_ascii=False).encode
+
 # The revisions are those that `kvdbctl list --json` prints.  They are ignored.
 _KEY_FIELDS: Final = frozenset(
     ("key", "key_base64", "value", "value_base64", "leased", "lease")
@@ -56,6 +59,25 @@ def key_fields(entry: SourceKey) -> dict[str, Any]:
     """Return the line of an export for one key."""
     fields = text_field("key", entry.key) | text_field("value", entry.value)
     return {**fields, "leased": True} if entry.has_lease else fields
+
+
+def key_line(entry: SourceKey) -> bytes:
+    """Return the `key_fields` of `entry` as a line of JSON, with its line end."""
+    key, value = _encoded(b"key", entry.key), _encoded(b"value", entry.value)
+    return b"{%b, %b%b}\n" % (
+        key,
+        value,
+        b', "leased": true' if entry.has_lease else b"",
+    )
+
+
+def _encoded(name: bytes, data: bytes) -> bytes:
+    try:
+        return b'"%b": %b' % (name, _quoted(data.decode()).encode())
+    except UnicodeDecodeError:
+        # Base64 needs no escapes, and the JSON encoder's search for them would take
+        # several times as long as the encoding itself.
+        return b'"%b_base64": "%b"' % (name, b64encode(data))
 
 
 def describes_key(fields: dict[str, Any]) -> bool:
