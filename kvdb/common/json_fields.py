@@ -62,3 +62,16 @@ def text_field(name: str, data: bytes) -> dict[str, str]:
         return {name: data.decode()}
     except UnicodeDecodeError:
         return {f"{name}_base64": b64encode(data).decode("ascii")}
+
+
+_quoted: Final = json.JSONEncoder(ensure_ascii=False).encode
+
+
+def encoded_field(name: bytes, data: bytes) -> bytes:
+    """Return the `text_field` for `data` as JSON, without the braces of an object."""
+    try:
+        return b'"%b": %b' % (name, _quoted(data.decode()).encode())
+    except UnicodeDecodeError:
+        # Base64 needs no escapes, and the JSON encoder's search for them would take
+        # several times as long as the encoding itself.
+        return b'"%b_base64": "%b"' % (name, b64encode(data))

@@ -10,7 +10,7 @@ from base64 import b64decode
 from collections.abc import Mapping
 from typing import Any
 
-from kvdb.common.json_fields import DuplicateName, parse_json, text_field
+from kvdb.common.json_fields import DuplicateName, encoded_field, parse_json, text_field
 from kvdb.http.responses import Problem
 from kvdb.rest.parsing import format_lease_id
 from kvdb.store.commands import Record
@@ -56,6 +56,19 @@ def record_fields(
     if record.lease:
         fields["lease"] = format_lease_id(record.lease)
     return fields
+
+
+def encoded_record(key: bytes, record: Record, keys_only: bool) -> bytes:
+    """Return the `record_fields` of one key as JSON, faster than the encoder would."""
+    lease = format_lease_id(record.lease).encode() if record.lease else b""
+    return b'{%b%b, "create_revision": %d, "mod_revision": %d, "version": %d%b}' % (
+        encoded_field(b"key", key),
+        b"" if keys_only else b", " + encoded_field(b"value", record.value),
+        record.create_revision,
+        record.mod_revision,
+        record.version,
+        b', "lease": "%b"' % lease if lease else b"",
+    )
 
 
 def json_object(body: bytes) -> dict[str, Any]:

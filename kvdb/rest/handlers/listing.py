@@ -25,7 +25,7 @@ from kvdb.queries.deletion import Deletion, DeletionRefused, delete_range
 from kvdb.queries.folded_keys import FoldedPrefix, count_folded, scan_folded
 from kvdb.queries.range_query import count_keys, last_keys
 from kvdb.rest.context import Context
-from kvdb.rest.json_bodies import record_fields
+from kvdb.rest.json_bodies import encoded_record
 from kvdb.rest.parsing import (
     consistency_of,
     flag_of,
@@ -289,8 +289,8 @@ def _range_of(prefix: bytes, start: bytes | None, reverse: bool) -> KeyRange:
 
 
 def _page_response(revision: int, page: _Page, keys_only: bool) -> Response:
-    keys = [record_fields(key, record, keys_only) for key, record in page.entries]
-    fields: dict[str, Any] = {"revision": revision, "keys": keys}
+    keys = [encoded_record(key, record, keys_only) for key, record in page.entries]
+    fields: dict[str, Any] = {}
     if page.prefixes is not None:
         fields["prefixes"] = [
             {
@@ -302,4 +302,10 @@ def _page_response(revision: int, page: _Page, keys_only: bool) -> Response:
             for one in page.prefixes
         ]
     fields |= {"next": None} if page.next is None else text_field("next", page.next)
-    return json_response(200, fields)
+    response = json_response(200, fields)
+    response.body = b'{"revision": %d, "keys": [%b], %b' % (
+        revision,
+        b", ".join(keys),
+        response.body.removeprefix(b"{"),
+    )
+    return response

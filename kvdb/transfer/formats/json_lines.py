@@ -18,12 +18,16 @@ from __future__ import annotations
 
 import io
 import json
-from base64 import b64encode
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final
 
 from kvdb.common.escaping import escaped, shell_word
-from kvdb.common.json_fields import MAX_SHOWN_NAME, parse_json, text_field
+from kvdb.common.json_fields import (
+    MAX_SHOWN_NAME,
+    encoded_field,
+    parse_json,
+    text_field,
+)
 from kvdb.common.saved_text import marked_encoding, syntax_hint
 from kvdb.transfer.formats.entries import InvalidInput, Located, from_base64, utf8
 from kvdb.transfer.key_source import SourceKey
@@ -41,8 +45,6 @@ MAX_LINE_CHARACTERS: Final = 100_000_000
 The maximum length of a line of JSON Lines.  It suffices for the longest value that a
 member can store, even if each byte takes six characters to escape.
 """
-
-_quoted: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 # The revisions are those that `kvdbctl list --json` prints.  They are ignored.
 _KEY_FIELDS: Final = frozenset(
@@ -63,21 +65,12 @@ def key_fields(entry: SourceKey) -> dict[str, Any]:
 
 def key_line(entry: SourceKey) -> bytes:
     """Return the `key_fields` of `entry` as a line of JSON, with its line end."""
-    key, value = _encoded(b"key", entry.key), _encoded(b"value", entry.value)
+    key, value = encoded_field(b"key", entry.key), encoded_field(b"value", entry.value)
     return b"{%b, %b%b}\n" % (
         key,
         value,
         b', "leased": true' if entry.has_lease else b"",
     )
-
-
-def _encoded(name: bytes, data: bytes) -> bytes:
-    try:
-        return b'"%b": %b' % (name, _quoted(data.decode()).encode())
-    except UnicodeDecodeError:
-        # Base64 needs no escapes, and the JSON encoder's search for them would take
-        # several times as long as the encoding itself.
-        return b'"%b_base64": "%b"' % (name, b64encode(data))
 
 
 def describes_key(fields: dict[str, Any]) -> bool:
