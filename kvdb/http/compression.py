@@ -26,8 +26,8 @@ from kvdb.http.turns import Turns
 MIN_BYTES: Final = 2048
 """The shortest response body that is compressed; shorter ones fit into two packets."""
 
-SLICE_BYTES: Final = 64 << 10
-"""Bytes of a response that are compressed in one step, in about half a millisecond.
+SLICE_BYTES: Final = 16 << 10
+"""Bytes of a response that are compressed in one step, in about a millisecond.
 Between steps, compression pauses if the reactor should first run other work."""
 
 MAX_CONCURRENT_COMPRESSIONS: Final = 16
