@@ -186,7 +186,7 @@ reference: $(QUICK)  ## Update the generated parts of the manual.
 screenshots: $(ALL)  ## Update the dashboard's screenshots in docs/images (requires Chromium).
 	@$(BIN)/python -m tests.dashboard.screenshots docs/images
 
-bench: $(ALL)  ## Benchmark kvdb and other stores: make bench BENCH="--quick".
+bench: $(ALL)  ## Benchmark kvdb against etcd: make bench BENCH="--quick".
 	@$(LONG_CHECK) "$(BENCH)" $(BIN)/python -m benchmarks $(BENCH)
 
 release: $(ALL)  ## Build and check the distributions in dist/, and name the long checks that are due.

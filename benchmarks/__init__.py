@@ -7,27 +7,24 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
     python -m benchmarks --preset performance   the figures of the performance page
     python -m benchmarks --preset all           all suites, all installed systems
     python -m benchmarks --quick                a short trial run
-    python -m benchmarks --suites puts,reads --systems kvdb,etcd-http
+    python -m benchmarks --suites tls,memory --systems kvdb-grpc
 
 ======================  =========================================================
-`systems`              the systems measured: clusters, and baselines
+`systems`              the clusters that are measured
 `load`, `latency`     descriptions of loads; histograms of latencies
 `wrk`, `goload`       clients: bare HTTP requests in closed loops; all other loads
 `fill`, `attempts`    preloading keys; single writes, to measure availability
 `rounds`               one measurement; rounds, medians and ratios
-`throughput`           the suites puts, reads and mix
-`open_loop`            the suite open
 `comparison`           the suites tls, small-pages, http and renewals
 `counts`               the suite counts
 `http_costs`           the suite http-costs
 `python_client`        the suite client
 `certificates`, `accounts`   TLS and access control for the clusters
-`availability`, `footprint`, `recovery`   the suites failover, memory and costs
-`watch`                the suite watch
+`availability`, `footprint`   the suites failover and memory
 `scale`                the suite scale
 `slow`                 the suite slow
 `goals`                the goals, and whether a run meets them
-`report`, `plot`      tables, JSON, Markdown; curves
+`report`               tables, JSON, Markdown
 ======================  =========================================================
 
 Rules:

@@ -20,19 +20,16 @@ from typing import Final, NoReturn
 from attrs import asdict, evolve
 from rich.console import Console
 
-from benchmarks import plot, report
+from benchmarks import report
+from benchmarks.availability import failover
 from benchmarks.comparison import http, renewals, small_pages, tls
-from benchmarks.costs import costs, failover
 from benchmarks.counts import counts
 from benchmarks.footprint import memory
 from benchmarks.goals import goals
 from benchmarks.goload import Goload
-from benchmarks.grpc import grpc
 from benchmarks.http_costs import http_costs
 from benchmarks.load import MAX_KEYS, Skew
-from benchmarks.long_ranges import long_ranges
 from benchmarks.machine import machine, warnings
-from benchmarks.open_loop import open_loop
 from benchmarks.process import Failed
 from benchmarks.progress import Progress
 from benchmarks.python_client import python_client
@@ -42,15 +39,8 @@ from benchmarks.settings import SUITES, Settings
 from benchmarks.slow.cells import CELLS
 from benchmarks.slow.suite import slow
 from benchmarks.systems import SYSTEMS
-from benchmarks.throughput import mix, puts, reads
-from benchmarks.watch import watch
 
 WORK: Final[dict[str, Callable[[Run], None]]] = {
-    "puts": puts,
-    "reads": reads,
-    "mix": mix,
-    "open": open_loop,
-    "grpc": grpc,
     "tls": tls,
     "small-pages": small_pages,
     "http": http,
@@ -60,10 +50,7 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "client": python_client,
     "failover": failover,
     "memory": memory,
-    "costs": costs,
-    "watch": watch,
     "scale": scale,
-    "long-ranges": long_ranges,
     "slow": slow,
 }
 
@@ -104,17 +91,12 @@ QUICK: Final[dict[str, object]] = {
     "seconds": 1,
     "warm_up_seconds": 0,
     "preloads": 1,
-    "connections": (1, 32),
-    "value_bytes": (64,),
+    "connections": 32,
     "keys": 1000,
-    "rates": (200, 500),
     "repetitions": 2,
     "memory_keys": 5000,
-    "behind_writes": 2000,
-    "restart_keys": (1000, 5000),
     "scale_keys": (1000, 5000),
     "sizes": (1, 3),
-    "watchers": 100,
     "long_keys": 5000,
     "cells": ("sync-0.1s", "link-100mbit"),
     "slow_seconds": 1,
@@ -201,8 +183,8 @@ def parse(arguments: list[str] | None) -> Settings:
     add("--seconds", type=_number, help="of each measurement")
     add("--warm-up-seconds", type=_whole)
     add("--preloads", type=_number, help="writes of each key before a comparison")
-    add("--connections", type=_numbers, help="such as 1,8,32")
-    add("--value-bytes", type=_numbers, help="such as 64,1024")
+    add("--connections", type=_number, help="in the suite scale")
+    add("--value-bytes", type=_number, help="in the suite scale")
     add("--keys", type=_number)
     add(
         "--skew", choices=[skew.value for skew in Skew], help="distribution of the keys"
@@ -213,15 +195,11 @@ def parse(arguments: list[str] | None) -> Settings:
         default=None,
         help="send requests to a follower",
     )
-    add("--rates", type=_numbers, help="of open loops, in requests/s")
     add("--repetitions", type=_number, help="of each loss of a leader")
     add("--memory-keys", type=_number)
-    add("--behind-writes", type=_number)
-    add("--restart-keys", type=_numbers)
     add("--scale-keys", type=_numbers)
     add("--sizes", type=_numbers, help="of clusters, in the suite scale")
-    add("--watchers", type=_number, help="in the suite watch")
-    add("--long-keys", type=_number, help="in the suites long-ranges and counts")
+    add("--long-keys", type=_number, help="in the suite counts")
     add(
         "--cells",
         type=_names(tuple(CELLS)),
@@ -247,13 +225,10 @@ def parse(arguments: list[str] | None) -> Settings:
     if "skew" in chosen:
         chosen["skew"] = Skew(chosen["skew"])
     settings = Settings(**chosen)  # type: ignore[arg-type]
-    limited = ("keys", "memory_keys", "behind_writes", "restart_keys", "scale_keys")
-    for name in (*limited, "long_keys"):
+    for name in ("keys", "memory_keys", "scale_keys", "long_keys"):
         count = getattr(settings, name)
         if max(count if isinstance(count, tuple) else (count,)) > MAX_KEYS:
             parser.error(f"too many keys: the limit is {MAX_KEYS:,}")
-    if list(settings.restart_keys) != sorted(settings.restart_keys):
-        parser.error("--restart-keys must be in ascending order")
     return settings
 
 
@@ -302,14 +277,12 @@ def main(arguments: list[str] | None = None) -> int:
         for note in run.results.notes:
             console.print(f"* {note}", markup=False)
         report.write(run.results, judged, about, _as_text(settings), settings.output)
-        written = plot.write(run.results, settings.output)
     except Failed as error:
         console.print(f"error: {error}", markup=False)
         return 2
     finally:
         shutil.rmtree(own, ignore_errors=True)
-    names = ", ".join(["results.json", "results.md", *(path.name for path in written)])
-    console.print(f"in {settings.output}: {names}", markup=False)
+    console.print(f"in {settings.output}: results.json, results.md", markup=False)
     if not complete:
         return 130
     valid = all(m.valid for m in run.results.measurements)

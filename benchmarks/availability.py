@@ -23,6 +23,8 @@ from benchmarks.process import Failed
 from benchmarks.rounds import Cost
 from benchmarks.run import Run
 from benchmarks.systems.base import HttpCluster, Member
+from benchmarks.systems.etcd import EtcdHttp
+from benchmarks.systems.kvdb import Kvdb
 
 SHORT_SECONDS: Final = 0.5
 """Timeout of an attempt after the leader was killed or frozen."""
@@ -43,7 +45,16 @@ SILENT: Final = "leader stopped gracefully: longest time without an acknowledgem
 LOST: Final = "leader stopped gracefully: writes that failed"
 
 
-def leader_goes(run: Run, kind: type[HttpCluster]) -> None:
+def failover(run: Run) -> None:
+    """Run the suite failover on one cluster after the other, over HTTP."""
+    kinds = [kind for kind in (Kvdb, EtcdHttp) if kind.name in run.available]
+    if not kinds:
+        run.skip("failover", "neither kvdb nor etcd-http is measured")
+    for kind in kinds:
+        _leader_goes(run, kind)
+
+
+def _leader_goes(run: Run, kind: type[HttpCluster]) -> None:
     """Measure all three cases repeatedly, on one cluster."""
     run.progress.say(f"failover: loss of the leader ({kind.name})")
     repetitions = run.settings.repetitions

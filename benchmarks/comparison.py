@@ -17,14 +17,12 @@ from typing import Final
 
 from attrs import evolve
 
-from benchmarks.grpc import FEW_CONNECTIONS, PAGE_KEYS, STREAMS
 from benchmarks.load import Kind, Load
 from benchmarks.rounds import Point
 from benchmarks.run import Run
 from benchmarks.settings import Settings
 from benchmarks.systems.etcd import EtcdGrpc
 from benchmarks.systems.kvdb import Kvdb, KvdbGrpc
-from benchmarks.throughput import size_text
 
 OVER_GRPC: Final = (KvdbGrpc.name, EtcdGrpc.name)
 TLS_VALUE_BYTES: Final = 2000
@@ -32,6 +30,13 @@ SMALL_VALUE_BYTES: Final = 64
 TLS_KEYS: Final = 5000
 TLS_CALLERS: Final = (1, 32)
 UPDATE_WATCHERS: Final = 3
+PAGE_KEYS: Final = 500
+
+FEW_CONNECTIONS: Final = 8
+"""The most connections that the callers of a load share."""
+
+STREAMS: Final = 128
+"""The streams of renewals in the suite renewals, each with eight leases."""
 
 TLS_REQUESTS: Final = {
     Kind.PUT: "put",
@@ -57,7 +62,7 @@ def tls(run: Run) -> None:
 
 def small_pages(run: Run) -> None:
     """Run the suite small-pages: the pages of the suite tls, with small values."""
-    name = f"{TLS_REQUESTS[Kind.PAGE]} of {size_text(SMALL_VALUE_BYTES)}"
+    name = f"{TLS_REQUESTS[Kind.PAGE]} of {SMALL_VALUE_BYTES} B"
     points = list(_tls_points(run.settings, Kind.PAGE, name, SMALL_VALUE_BYTES))
     run.rounds_on_one_cluster("small-pages", points, OVER_GRPC, tls=True)
 
@@ -96,7 +101,7 @@ def http(run: Run) -> None:
 def renewals(run: Run) -> None:
     """Run the suite renewals: streams of lease renewals to the leader."""
     settings = run.settings
-    size = settings.value_bytes[0]
+    size = SMALL_VALUE_BYTES
     load = Load(Kind.RENEW, STREAMS, size, settings.keys, settings.skew, settings.seed)
     point = Point(f"lease renewals, {STREAMS} streams", load)
     run.rounds_on_one_cluster("renewals", [point], OVER_GRPC)

@@ -10,8 +10,8 @@ from __future__ import annotations
 import time
 from typing import Final
 
+from benchmarks.comparison import PAGE_KEYS
 from benchmarks.footprint import VALUE_BYTES
-from benchmarks.grpc import PAGE_KEYS
 from benchmarks.load import Kind, Load
 from benchmarks.process import Failed, until
 from benchmarks.rounds import Cost, Measurement, Point, measure

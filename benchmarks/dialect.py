@@ -83,44 +83,25 @@ def ask(
 
 class Dialect(ABC):
     """
-    @cvar name: its name in `load.lua` and `goload`.
     @cvar root: begins all keys in the store.
     """
 
-    name: ClassVar[str]
     root: ClassVar[str] = ""
 
     @abstractmethod
     def put(self, key: str, value: bytes) -> Request:
         """A request to write a key."""
 
-    @abstractmethod
-    def get(self, key: str, *, stale: bool = False) -> Request:
-        """A request to read a key."""
-
-    @abstractmethod
-    def value(self, answer: Answer) -> bytes | None:
-        """The value in the response to a read, or None."""
-
 
 @define(slots=True)
 class Kvdb(Dialect):
     """The API of kvdb."""
 
-    name: ClassVar[str] = "kvdb"
     root: ClassVar[str] = "/"
 
     def put(self, key: str, value: bytes) -> Request:
         """A request to write a key."""
         return Request("PUT", f"/{key}", value)
-
-    def get(self, key: str, *, stale: bool = False) -> Request:
-        """A request to read a key."""
-        return Request("GET", f"/{key}" + ("?consistency=stale" if stale else ""))
-
-    def value(self, answer: Answer) -> bytes | None:
-        """The value in the response to a read, or None."""
-        return answer.body if answer.done else None
 
 
 def _base64(data: bytes) -> str:
@@ -131,23 +112,7 @@ def _base64(data: bytes) -> str:
 class EtcdGateway(Dialect):
     """The JSON gateway of etcd 3.4."""
 
-    name: ClassVar[str] = "etcd"
-
     def put(self, key: str, value: bytes) -> Request:
         """A request to write a key."""
         body = f'{{"key":"{_base64(key.encode())}","value":"{_base64(value)}"}}'
         return Request("POST", "/v3/kv/put", body.encode())
-
-    def get(self, key: str, *, stale: bool = False) -> Request:
-        """A request to read a key."""
-        more = ',"serializable":true' if stale else ""
-        body = f'{{"key":"{_base64(key.encode())}"{more}}}'
-        return Request("POST", "/v3/kv/range", body.encode())
-
-    def value(self, answer: Answer) -> bytes | None:
-        """The value in the response to a read, or None."""
-        try:
-            found = answer.json().get("kvs") if answer.done else None
-        except ValueError:
-            return None
-        return base64.b64decode(found[0]["value"]) if found else None

@@ -190,8 +190,6 @@ def _failures(results: Results, settings: Settings) -> Iterator[Goal]:
 
 def _against_baseline(results: Results) -> Iterator[Goal]:
     for measured in _points(results):
-        if measured[0].point.load.rate is not None:
-            continue  # in an open loop, the client sets the rate
         systems = {one.system for one in measured}
         for ours, baseline in BASELINES.items():
             if baseline in systems:

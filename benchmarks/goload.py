@@ -83,53 +83,56 @@ class Goload:
         )
         return program
 
+    def program(self) -> str:
+        """
+        The path of the client, which is built if necessary.
+
+        @raise Failed: the client cannot be used.
+        """
+        if self.usable() is not None:
+            raise Failed(str(self.problem))
+        return str(self._program)
+
     def run(
         self,
         address: str,
         load: Load,
         seconds: int,
         *,
-        dialect: str | None,
+        over_grpc: bool,
         ca_file: Path | None = None,
     ) -> Figures:
         """
         Run a load.
 
         @param seconds: for how long; 0 for one request of each caller.
-        @param dialect: the name of a `Dialect`, or None for gRPC.
+        @param over_grpc: whether to use etcd's API rather than kvdb's HTTP API.
         @param ca_file: the CA of the members; None without TLS.
         @raise Failed: the client failed.
         """
-        command = self.command(address, load, seconds, dialect=dialect)
+        command = self._command(address, load, seconds, over_grpc=over_grpc)
         if ca_file is not None:
             command += ["-ca-file", str(ca_file)]
         most = seconds + MARGIN_SECONDS if seconds else LONGEST_SECONDS
         done = run_to_end(command, most)
         return parse(done.output, load, done.cpu_seconds)
 
-    def command(
-        self, address: str, load: Load, seconds: int, *, dialect: str | None
+    def _command(
+        self, address: str, load: Load, seconds: int, *, over_grpc: bool
     ) -> list[str]:
-        """
-        The command that runs a load, see `run`, and prints what `parse` takes.
-
-        @raise Failed: the client cannot be used.
-        """
-        if self.usable() is not None:
-            raise Failed(str(self.problem))
         keys = load.filled_keys if load.kind.reads else load.keys
-        command = [str(self._program), "-address", address]
-        if dialect is None:
+        command = [self.program(), "-address", address]
+        if over_grpc:
             command += ["-transport", "grpc"]
         else:
-            command += ["-transport", "http", "-dialect", dialect]
+            command += ["-transport", "http"]
             command += ["-user-agent", f"kvdb-client/{__version__}"]
         if load.logs_in:
             command += ["-user", accounts.USER, "-password", accounts.PASSWORD]
         command += ["-kind", load.kind.value, "-skew", load.skew.value]
         command += ["-connections", str(load.connections), "-seconds", str(seconds)]
         command += ["-value-bytes", str(load.value_bytes), "-keys", str(keys)]
-        command += ["-rate", str(load.rate or 0), "-seed", str(load.seed)]
+        command += ["-seed", str(load.seed)]
         command += ["-callers", str(load.callers), "-span", str(load.span)]
         command += ["-watchers", str(load.watchers), "-starts", str(load.starts)]
         return [*command, "-prefix", load.prefix]
@@ -147,9 +150,8 @@ def parse(output: str, load: Load, client_cpu_seconds: float | None = None) -> F
         raise Failed("the Go client printed no figures") from error
     histogram = Histogram.read(told["histogram"])
     requests = told["requests"]
-    if load.rate is None:
-        rounds = max(1, requests // (load.callers or load.connections))
-        histogram = histogram.corrected(told["microseconds"] // rounds)
+    rounds = max(1, requests // (load.callers or load.connections))
+    histogram = histogram.corrected(told["microseconds"] // rounds)
     return Figures(
         requests,
         told["microseconds"] / 1e6,

@@ -3,8 +3,7 @@ Latency histograms, in whole microseconds.
 
 wrk corrects its latencies for coordinated omission: a slow response also counts for
 the requests that the waiting connection could not send.  `Histogram.corrected` does
-the same for other closed-loop clients, so that the figures are comparable.  Open loops
-need no correction.
+the same for other closed-loop clients, so that the figures are comparable.
 """
 
 from __future__ import annotations

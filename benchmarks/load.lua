@@ -1,6 +1,6 @@
 -- The requests of a load, for wrk.
 --
---   wrk ... -s load.lua URL -- DIALECT KIND VALUE_BYTES KEYS SKEW SEED
+--   wrk ... -s load.lua URL -- KIND VALUE_BYTES KEYS SKEW SEED
 --
 -- Keys and values are those of load.py.  Every thread has its own seed.  The request
 -- for each key is built once and cached, up to MAX_KEPT_BYTES in all.
@@ -8,9 +8,7 @@
 local MAX_KEPT_BYTES = 64 * 1024 * 1024
 local TEXT_STEPS = 16384
 local ZIPF_EXPONENT = 0.99
-local READS_OF_TEN = 9
 local LETTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
-local BASE64 = LETTERS .. "+/"
 
 local threads = 0
 
@@ -19,49 +17,17 @@ function setup(thread)
    threads = threads + 1
 end
 
-local function base64(text)
-   local parts = {}
-   for place = 1, #text, 3 do
-      local a, b, c = text:byte(place, place + 2)
-      local bits = a * 65536 + (b or 0) * 256 + (c or 0)
-      for sextet = 3, 0, -1 do
-         local one = math.floor(bits / 64 ^ sextet) % 64 + 1
-         parts[#parts + 1] = BASE64:sub(one, one)
-      end
-      if not b then
-         parts[#parts - 1] = "="
-      end
-      if not c then
-         parts[#parts] = "="
-      end
-   end
-   return table.concat(parts)
-end
-
 -- Returns a function from a key's number to its value.
-local function values(size, encoded)
+local function values(size)
    local parts = {}
    for place = 1, size + 3 * TEXT_STEPS do
       local one = math.random(#LETTERS)
       parts[place] = LETTERS:sub(one, one)
    end
    local text = table.concat(parts)
-   if not encoded then
-      return function(key)
-         local place = 3 * (key * 7919 % TEXT_STEPS)
-         return text:sub(place + 1, place + size)
-      end
-   end
-   -- Three bytes are four letters of Base64, so the Base64 of a part of the text is a
-   -- part of its Base64, except for the last one or two bytes.
-   local whole = base64(text)
-   local rest = size % 3
-   local letters = (size - rest) / 3 * 4
    return function(key)
       local place = 3 * (key * 7919 % TEXT_STEPS)
-      local first = place / 3 * 4
-      local tail = text:sub(place + size - rest + 1, place + size)
-      return whole:sub(first + 1, first + letters) .. base64(tail)
+      return text:sub(place + 1, place + size)
    end
 end
 
@@ -96,9 +62,9 @@ local function name_of(key)
    return string.format("k%08d", key)
 end
 
--- For each dialect: functions that build a write, a read, and a stale read.
-local function kvdb(host, size)
-   local value = values(size, false)
+-- For each kind of load, a function that builds the request for a key.
+local function builders(host, size)
+   local value = values(size)
    local put = " HTTP/1.1\r\nHost: " .. host .. "\r\nContent-Length: " .. size .. "\r\n\r\n"
    local get = " HTTP/1.1\r\nHost: " .. host .. "\r\n\r\n"
    return {
@@ -107,30 +73,6 @@ local function kvdb(host, size)
       end,
       get = function(key)
          return "GET /" .. name_of(key) .. get
-      end,
-      stale = function(key)
-         return "GET /" .. name_of(key) .. "?consistency=stale" .. get
-      end,
-   }
-end
-
-local function etcd(host, size)
-   local value = values(size, true)
-   local function post(path, body)
-      return "POST " .. path .. " HTTP/1.1\r\nHost: " .. host
-         .. "\r\nContent-Length: " .. #body .. "\r\n\r\n" .. body
-   end
-   return {
-      put = function(key)
-         local name = base64(name_of(key))
-         return post("/v3/kv/put", '{"key":"' .. name .. '","value":"' .. value(key) .. '"}')
-      end,
-      get = function(key)
-         return post("/v3/kv/range", '{"key":"' .. base64(name_of(key)) .. '"}')
-      end,
-      stale = function(key)
-         local name = base64(name_of(key))
-         return post("/v3/kv/range", '{"key":"' .. name .. '","serializable":true}')
       end,
    }
 end
@@ -150,24 +92,17 @@ local function kept(make)
    end
 end
 
-local draw, write, read, kind
+local draw, build
 
 function init(args)
-   local dialects = { kvdb = kvdb, etcd = etcd }
-   kind = args[2]
-   local size, keys = tonumber(args[3]), tonumber(args[4])
-   math.randomseed(tonumber(args[6]) * 1000 + thread_number)
-   draw = (args[5] == "zipfian" and zipfian or uniform)(keys)
-   local said = dialects[args[1]](wrk.headers["Host"], size)
-   write = kept(said.put)
-   read = kept(kind == "stale" and said.stale or said.get)
+   local kind, size, keys = args[1], tonumber(args[2]), tonumber(args[3])
+   math.randomseed(tonumber(args[5]) * 1000 + thread_number)
+   draw = (args[4] == "zipfian" and zipfian or uniform)(keys)
+   build = kept(builders(wrk.headers["Host"], size)[kind])
 end
 
 function request()
-   if kind == "put" or (kind == "mix" and math.random(10) > READS_OF_TEN) then
-      return write(draw())
-   end
-   return read(draw())
+   return build(draw())
 end
 
 function done(summary, latency)

@@ -26,8 +26,7 @@ MAX_FILLED_BYTES: Final = 1 << 26
 KEY_PREFIX: Final = "k"
 
 TEXT_STEPS: Final = 1 << 14
-"""Number of offsets in the random text at which a value may begin, 3 bytes apart, so
-that its Base64 is a part of the Base64 of the text."""
+"""Number of offsets in the random text at which a value may begin, 3 bytes apart."""
 
 
 class Kind(Enum):
@@ -37,19 +36,7 @@ class Kind(Enum):
     GET = "get"
     """Linearizable reads."""
 
-    STALE = "stale"
-    """Stale reads, which etcd calls serializable."""
-
-    MIX = "mix"
-    """Nine linearizable reads per write."""
-
-    HALF = "half"
-    """As many linearizable reads as writes."""
-
     # The following ones require gRPC.
-
-    TXN = "txn"
-    """Transactions: a write if the key exists, which it does; else a read."""
 
     UPDATE = "update"
     """Transactions: a write of the caller's key if its revision is the same; else a
@@ -71,31 +58,16 @@ class Kind(Enum):
     FILL = "fill"
     """One write of every key, many in each transaction."""
 
-    RANGE = "range"
-    """Linearizable reads of `Load.span` keys, or of all."""
-
     COUNT = "count"
-    """Counts of all keys, or of those from a random key on (see `Load.starts`)."""
-
-    DELETE = "delete"
-    """The deletion of all keys by their prefix."""
+    """Counts of the keys from a random key on (see `Load.starts`)."""
 
     RENEW = "renew"
     """Lease keep-alives: each caller has a stream, and eight leases."""
-
-    WATCH = "watch"
-    """Events: each caller watches a key, with `Load.span` callers for each key, and
-    `Load.rate` keys are written a second."""
 
     @property
     def reads(self) -> bool:
         """Whether keys must be preloaded."""
         return self not in (Kind.PUT, Kind.FILL)
-
-    @property
-    def requires_grpc(self) -> bool:
-        """Whether HTTP clients do not support it."""
-        return self not in (Kind.PUT, Kind.GET, Kind.STALE, Kind.MIX, Kind.HALF)
 
 
 class Skew(Enum):
@@ -110,7 +82,6 @@ class Load:
     """
     @ivar connections: the number of connections.
     @ivar keys: the number of keys.
-    @ivar rate: requests per second of an open loop; None for a closed loop.
     @ivar callers: how many share the connections, with one request at a time each; 0
         for one per connection.  HTTP/1.1 cannot share a connection, so the Go client
         then opens one for each caller.
@@ -119,7 +90,7 @@ class Load:
     @ivar all_members: whether requests go to all members in turn, not to one.
     @ivar logs_in: whether requests carry the token of the user in `accounts`.
     @ivar starts: the range of a page or a count starts at a random one of this many
-        first keys.  With 0, a page starts at any key and a count at the first key.
+        first keys.  A count requires it; with 0, a page starts at any key.
     """
 
     kind: Kind
@@ -128,7 +99,6 @@ class Load:
     keys: int
     skew: Skew = Skew.UNIFORM
     seed: int = 1
-    rate: int | None = None
     callers: int = 0
     span: int = 0
     prefix: str = KEY_PREFIX
@@ -136,11 +106,6 @@ class Load:
     all_members: bool = False
     starts: int = 0
     logs_in: bool = False
-
-    @property
-    def requires_grpc(self) -> bool:
-        """Whether wrk does not support it."""
-        return self.kind.requires_grpc or self.callers > self.connections
 
     @property
     def filled_keys(self) -> int:

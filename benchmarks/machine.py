@@ -17,7 +17,7 @@ from typing import Final
 
 from benchmarks.systems.etcd import installed_etcd
 
-PACKAGES: Final = ("kvdb", "Twisted", "rocksdict", "klein", "attrs", "pysyncobj")
+PACKAGES: Final = ("kvdb", "Twisted", "rocksdict", "klein", "attrs")
 PROGRAMS: Final = {"wrk": ["-v"], "go": ["version"]}
 PROGRAM_SECONDS: Final = 10.0
 BUSY_LOAD: Final = 0.5

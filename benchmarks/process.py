@@ -86,7 +86,6 @@ class Usage:
 
     @ivar user_seconds: CPU time in the program.
     @ivar system_seconds: CPU time in the kernel.
-    @ivar written_bytes: bytes written to the disk, not only to the page cache.
     @ivar resident_bytes: the current resident memory.
     @ivar private_bytes: the part of it that is not from mapped files.
     @ivar peak_bytes: the maximum resident memory.
@@ -94,7 +93,6 @@ class Usage:
 
     user_seconds: float
     system_seconds: float
-    written_bytes: int
     resident_bytes: int
     private_bytes: int
     peak_bytes: int
@@ -109,7 +107,6 @@ class Usage:
         return Usage(
             self.user_seconds - before.user_seconds,
             self.system_seconds - before.system_seconds,
-            self.written_bytes - before.written_bytes,
             self.resident_bytes,
             self.private_bytes,
             self.peak_bytes,
@@ -135,13 +132,11 @@ def usage_of(pid: int) -> Usage:
     try:
         stat = (place / "stat").read_text().rpartition(")")[2].split()
         memory = _fields(place / "status")
-        written = _fields(place / "io")["write_bytes"]
-    except (OSError, KeyError) as error:
+    except OSError as error:
         raise Failed(f"process {pid} cannot be inspected: {error}") from error
     return Usage(
         int(stat[11]) / _TICKS_PER_SECOND,
         int(stat[12]) / _TICKS_PER_SECOND,
-        written,
         memory.get("VmRSS", 0) * 1024,
         memory.get("RssAnon", 0) * 1024,
         memory.get("VmHWM", 0) * 1024,

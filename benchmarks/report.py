@@ -20,7 +20,6 @@ from benchmarks.rounds import (
     Cost,
     Measurement,
     Results,
-    Value,
     mean_ratio,
     median,
     of,
@@ -153,11 +152,6 @@ def _milliseconds(measured: list[Measurement], name: str) -> str:
     return _number(median(measured, value))
 
 
-def _p99(measurement: Measurement) -> float:
-    assert measurement.figures is not None, "a measurement without figures"
-    return max(measurement.figures.latency.p99, 1)
-
-
 def _cpu(measured: list[Measurement]) -> str:
     """
     The CPU time per request of each process, the busiest first, in microseconds: in
@@ -194,20 +188,17 @@ def _client_share(measurement: Measurement) -> float:
 
 
 def _ratios(suite: str, measured: list[Measurement]) -> Table:
-    """Ratios of rates; of latencies in open loops, where the rate is fixed."""
+    """The ratios of kvdb's rates to those of the other systems."""
     systems = _systems(measured)
     ours_is = OURS if OURS in systems else OURS_OVER_GRPC
     others = [system for system in systems if system != ours_is]
-    what, value = ("requests/s", rate) if suite != "open" else ("p99", _p99)
     table = Table(
-        f"{suite}: ratio of the median {what} (lowest to highest of single rounds)",
+        f"{suite}: ratio of the median requests/s (lowest to highest of single rounds)",
         ["point", *(f"{ours_is} / {system}" for system in others)],
     )
     for label in _labels(measured):
         ours = of(measured, ours_is, label)
-        if ours and ours[0].point.load.rate is not None and suite != "open":
-            continue  # as many as were sent
-        cells = [_ratio(ours, of(measured, system, label), value) for system in others]
+        cells = [_ratio(ours, of(measured, system, label)) for system in others]
         if any(cell != NOTHING for cell in cells):
             table.rows.append([label, *cells])
     if table.rows and suite in SUITES_WITH_MEAN:
@@ -216,10 +207,10 @@ def _ratios(suite: str, measured: list[Measurement]) -> Table:
     return table
 
 
-def _ratio(ours: list[Measurement], theirs: list[Measurement], value: Value) -> str:
+def _ratio(ours: list[Measurement], theirs: list[Measurement]) -> str:
     """Format the ratio of two medians, with the range of the ratios within rounds."""
-    text = _number(ratio(ours, theirs, value))
-    singles = ratios_by_round(ours, theirs, value)
+    text = _number(ratio(ours, theirs))
+    singles = ratios_by_round(ours, theirs)
     if len(singles) > 1:
         text += f" ({_number(min(singles))} to {_number(max(singles))})"
     return text

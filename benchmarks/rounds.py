@@ -150,11 +150,9 @@ def rate(measurement: Measurement) -> float:
     return measurement.figures.rate
 
 
-def ratio(
-    ours: Sequence[Measurement], theirs: Sequence[Measurement], value: Value = rate
-) -> float | None:
-    """The median of `ours` divided by that of `theirs`; None if one is missing."""
-    mine, other = median(ours, value), median(theirs, value)
+def ratio(ours: Sequence[Measurement], theirs: Sequence[Measurement]) -> float | None:
+    """The median rate of `ours` divided by that of `theirs`; None without both."""
+    mine, other = median(ours, rate), median(theirs, rate)
     return None if mine is None or other is None else mine / other
 
 
@@ -182,11 +180,11 @@ def median_cost(costs: Iterable[Cost], system: str, what: str) -> float | None:
 
 
 def ratios_by_round(
-    ours: Sequence[Measurement], theirs: Sequence[Measurement], value: Value = rate
+    ours: Sequence[Measurement], theirs: Sequence[Measurement]
 ) -> list[float]:
     """The ratio within each round in which both measurements are valid."""
     return [
-        value(mine) / value(other)
+        rate(mine) / rate(other)
         for mine in ours
         for other in theirs
         if mine.round == other.round and mine.valid and other.valid

@@ -5,7 +5,7 @@ The context of all suites: settings, results, progress and systems.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import product
 from typing import Final
 
@@ -114,39 +114,13 @@ class Run:
             if issubclass(kind, GrpcCluster)
         }
 
-    def rounds(
-        self,
-        suite: str,
-        points: Sequence[Point],
-        systems: Mapping[str, type[System]] | None = None,
-        *,
-        fill: bool = False,
-    ) -> None:
-        """
-        Measure all points, in rounds.
-
-        @param systems: None for all that are available.
-        @param fill: preload keys even if they are only written.
-        """
-        systems = self.available if systems is None else systems
-        fit: list[tuple[Point, type[System]]] = []
-        for point in points:
-            for name, kind in systems.items():
-                unfit = kind.unfit(point.load)
-                if unfit is None:
-                    fit.append((point, kind))
-                else:
-                    self.results.note(
-                        [f"{name} is left out of all or part of {suite}: {unfit}"]
-                    )
+    def rounds(self, suite: str, points: Sequence[Point], kind: type[System]) -> None:
+        """Measure all points in rounds, each time on a new and empty cluster."""
         rounds = self.settings.rounds
-        with self.progress.part(suite, rounds * len(fit)) as tell:
-            for number in range(1, rounds + 1):
-                for point, kind in fit:
-                    measured = self._measure(suite, kind, point, number, fill)
-                    self.results.measurements.append(measured)
-                    tell(1)
-                    self.tell(measured)
+        with self.progress.part(suite, rounds * len(points)) as tell:
+            for number, point in product(range(1, rounds + 1), points):
+                self._record(self._measure(suite, kind, point, number))
+                tell(1)
 
     def rounds_on_one_cluster(
         self,
@@ -215,13 +189,10 @@ class Run:
         self.tell(measured)
 
     def _measure(
-        self, suite: str, kind: type[System], point: Point, number: int, fill: bool
+        self, suite: str, kind: type[System], point: Point, number: int
     ) -> Measurement:
         try:
             with self.serving(kind, point.size) as system:
-                if fill or point.load.kind.reads:
-                    keys = range(point.load.filled_keys)
-                    self.fill(system, keys, point.load.value_bytes)
                 return self.measure(suite, system, point, number)
         except Failed as error:
             return Measurement(suite, kind.name, point, number, None, str(error))

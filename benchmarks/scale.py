@@ -4,16 +4,12 @@ The suite scale: kvdb with more members, and with more keys.
 
 from __future__ import annotations
 
-from typing import Final
-
 from benchmarks.load import Kind, Load
 from benchmarks.process import Failed
 from benchmarks.rounds import Measurement, Point
 from benchmarks.run import Run
 from benchmarks.settings import Settings
 from benchmarks.systems.kvdb import Kvdb
-
-CONNECTIONS: Final = 128
 
 
 def scale(run: Run) -> None:
@@ -27,15 +23,14 @@ def scale(run: Run) -> None:
 
 
 def _load(settings: Settings, kind: Kind, keys: int) -> Load:
-    connections = min(CONNECTIONS, max(settings.connections))
-    size = settings.value_bytes[0]
+    connections, size = settings.connections, settings.value_bytes
     return Load(kind, connections, size, keys, settings.skew, settings.seed)
 
 
 def _more_members(run: Run) -> None:
     load = _load(run.settings, Kind.PUT, run.settings.keys)
     points = [Point(f"put, cluster of {n}", load, n) for n in run.settings.sizes]
-    run.rounds("scale", points, {Kvdb.name: Kvdb})
+    run.rounds("scale", points, Kvdb)
 
 
 def _more_keys(run: Run, keys: int) -> None:
@@ -46,7 +41,7 @@ def _more_keys(run: Run, keys: int) -> None:
     ]
     try:
         with run.cluster(Kvdb) as cluster:
-            run.fill(cluster, range(keys), run.settings.value_bytes[0])
+            run.fill(cluster, range(keys), run.settings.value_bytes)
             for number in range(1, run.settings.rounds + 1):
                 for point in points:
                     measured = run.measure("scale", cluster, point, number)

@@ -13,9 +13,8 @@ from benchmarks.load import Skew
 from benchmarks.slow.cells import CELLS
 
 SUITES: Final = (
-    *("puts", "reads", "mix", "open", "grpc"),
     *("tls", "small-pages", "http", "renewals", "counts", "http-costs", "client"),
-    *("failover", "memory", "costs", "watch", "scale", "long-ranges", "slow"),
+    *("failover", "memory", "scale", "slow"),
 )
 """In the order in which they run."""
 
@@ -28,15 +27,12 @@ class Settings:
     @ivar preloads: how often every key is written before the suites tls, small-pages,
         http and renewals measure.  A new cluster would flatter kvdb, which loses more
         of its rate than etcd once it has taken a hundred megabytes of writes.
-    @ivar value_bytes: sizes of values; the first is measured with all numbers of
-        connections.
+    @ivar connections: number of connections in the suite scale.
+    @ivar value_bytes: size of the values in the suite scale.
     @ivar repetitions: how often each way to stop a leader is measured.
-    @ivar memory_keys: number of keys with which memory and disk usage are measured.
-    @ivar behind_writes: number of writes that a follower misses before it catches up.
-    @ivar restart_keys: numbers of keys with which restarts are measured.
+    @ivar memory_keys: number of keys with which memory is measured.
     @ivar sizes: numbers of members.
-    @ivar watchers: number of watchers on one member.
-    @ivar long_keys: number of keys in the suites long-ranges and counts.
+    @ivar long_keys: number of keys in the suite counts.
     @ivar cells: the names of the cells of the suite slow.
     @ivar slow_seconds: the duration of the load in the suite slow.
     @ivar clusters_at_once: how many clusters the suite slow measures at the same time.
@@ -51,19 +47,15 @@ class Settings:
     seconds: int = 5
     warm_up_seconds: int = 1
     preloads: int = 16
-    connections: tuple[int, ...] = (1, 8, 32, 128, 512)
-    value_bytes: tuple[int, ...] = (64, 1024, 65536)
+    connections: int = 128
+    value_bytes: int = 64
     keys: int = 10_000
     skew: Skew = Skew.UNIFORM
     follower: bool = False
-    rates: tuple[int, ...] = (250, 500, 1000, 2000, 4000)
     repetitions: int = 7
     memory_keys: int = 1_000_000
-    behind_writes: int = 50_000
-    restart_keys: tuple[int, ...] = (10_000, 100_000, 1_000_000)
     scale_keys: tuple[int, ...] = (10_000, 100_000, 1_000_000, 10_000_000)
     sizes: tuple[int, ...] = (1, 3, 5, 7)
-    watchers: int = 5_000
     long_keys: int = 1_000_000
     cells: tuple[str, ...] = tuple(CELLS)
     slow_seconds: int = 60

@@ -1,5 +1,5 @@
 """
-Closed loops over HTTP with wrk.
+Closed loops over kvdb's HTTP API with wrk.
 
 wrk runs `load.lua`, which prints the figures in the last line of output.
 """
@@ -40,18 +40,17 @@ def absence() -> str | None:
     return None if shutil.which("wrk") else "wrk is not installed"
 
 
-def run(address: str, dialect: str, load: Load, seconds: int) -> Figures:
+def run(address: str, load: Load, seconds: int) -> Figures:
     """
     Run a load.
 
-    @param dialect: the name of a `Dialect`.
     @raise Failed: wrk failed.
     """
     threads = 1 if load.connections <= FEW_CONNECTIONS else 2
     keys = load.filled_keys if load.kind.reads else load.keys
     command = ["wrk", f"-t{threads}", f"-c{load.connections}", f"-d{seconds}s"]
     command += ["--timeout", f"{ANSWER_SECONDS}s", "-s", str(SCRIPT)]
-    command += [f"http://{address}/", "--", dialect, load.kind.value]
+    command += [f"http://{address}/", "--", load.kind.value]
     command += [str(load.value_bytes), str(keys), load.skew.value, str(load.seed)]
     done = run_to_end(command, seconds + MARGIN_SECONDS)
     return parse(done.output, done.cpu_seconds)

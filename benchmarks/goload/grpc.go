@@ -54,6 +54,14 @@ func newClient(s *settings, members []string) (*clientv3.Client, error) {
 	})
 }
 
+// Waits until the client is connected, so that connecting is not measured.
+func reach(client *clientv3.Client) error {
+	ending, cancel := context.WithTimeout(context.Background(), answerTime)
+	defer cancel()
+	_, err := client.Get(ending, keyName(0), clientv3.WithSerializable())
+	return err
+}
+
 // Creates a caller with its own client, and so its own TCP connection to each member.
 func dialGRPC(s *settings, v *values) (caller, error) {
 	client, err := newClient(s, strings.Split(s.address, ","))
@@ -61,7 +69,7 @@ func dialGRPC(s *settings, v *values) (caller, error) {
 		return nil, err
 	}
 	one := &grpcCaller{client: client, values: v}
-	if err = one.get(0, true); err != nil { // connect before the measurement
+	if err = reach(client); err != nil {
 		return nil, fmt.Errorf("%s does not answer: %w", s.address, err)
 	}
 	return one, nil
@@ -97,14 +105,10 @@ func (c *grpcCaller) put(key int) error {
 	return err
 }
 
-func (c *grpcCaller) get(key int, stale bool) error {
+func (c *grpcCaller) get(key int) error {
 	ending, cancel := context.WithTimeout(context.Background(), answerTime)
 	defer cancel()
-	var options []clientv3.OpOption
-	if stale {
-		options = append(options, clientv3.WithSerializable())
-	}
-	_, err := c.client.Get(ending, keyName(key), options...)
+	_, err := c.client.Get(ending, keyName(key))
 	return err
 }
 
@@ -112,8 +116,6 @@ func (c *grpcCaller) other(s *settings, keys *source) error {
 	ending, cancel := context.WithTimeout(context.Background(), longTime)
 	defer cancel()
 	switch s.kind {
-	case "txn":
-		return c.replace(ending, keys.draw())
 	case "update":
 		return c.update(ending)
 	case "three-puts":
@@ -126,34 +128,12 @@ func (c *grpcCaller) other(s *settings, keys *source) error {
 		return c.readPage(ending, s, keys)
 	case "fill":
 		return c.fill(ending, s)
-	case "range":
-		return c.read(ending, s, keys)
 	case "count":
 		return c.count(ending, s, keys)
-	case "delete":
-		done, err := c.client.Delete(ending, prefix, clientv3.WithPrefix())
-		if err == nil && done.Deleted != int64(s.keys) {
-			err = fmt.Errorf("deleted %d keys", done.Deleted)
-		}
-		return err
 	case "renew":
 		return c.renew()
 	}
 	return fmt.Errorf("unknown kind %s", s.kind)
-}
-
-// Writes a key if it exists, which it does, and else reads it.
-func (c *grpcCaller) replace(ending context.Context, key int) error {
-	name := keyName(key)
-	done, err := c.client.Txn(ending).
-		If(clientv3.Compare(clientv3.Version(name), ">", 0)).
-		Then(clientv3.OpPut(name, string(c.values.of(key)))).
-		Else(clientv3.OpGet(name)).
-		Commit()
-	if err == nil && !done.Succeeded {
-		err = fmt.Errorf("keys that do not exist")
-	}
-	return err
 }
 
 // Writes the caller's own key as Kubernetes does: if it is unchanged, and else reads it.
@@ -172,24 +152,6 @@ func (c *grpcCaller) update(ending context.Context) error {
 	c.revision = done.Header.Revision
 	c.updates++
 	return nil
-}
-
-// Reads a range of the given number of keys, or all.
-func (c *grpcCaller) read(ending context.Context, s *settings, keys *source) error {
-	first, wanted := 0, s.keys
-	options := []clientv3.OpOption{clientv3.WithPrefix()}
-	start := prefix
-	if s.span != 0 {
-		wanted = s.span
-		first = keys.random.Intn(s.keys - s.span + 1)
-		start = keyName(first)
-		options = []clientv3.OpOption{clientv3.WithRange(keyName(first + s.span))}
-	}
-	found, err := c.client.Get(ending, start, options...)
-	if err == nil && len(found.Kvs) != wanted {
-		err = fmt.Errorf("read %d keys of %d", len(found.Kvs), wanted)
-	}
-	return err
 }
 
 // Opens the caller's stream of renewals, and grants the leases to renew on it.

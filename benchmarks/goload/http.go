@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"crypto/rand"
 	"crypto/tls"
-	"encoding/base64"
 	"fmt"
 	"io"
 	"net"
@@ -25,7 +24,6 @@ const (
 type httpCaller struct {
 	connections []httpConnection
 	next        int
-	etcd        bool
 	// The header lines that all requests have, besides Host.
 	headers string
 	values  *values
@@ -43,12 +41,10 @@ func dialHTTP(s *settings, v *values) (caller, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &httpCaller{etcd: s.dialect == "etcd", values: v}
-	if !c.etcd {
-		c.headers = fmt.Sprintf("Accept-Encoding: gzip\r\nUser-Agent: %s\r\n", s.userAgent)
-		if s.user != "" {
-			c.headers += fmt.Sprintf("Authorization: Bearer %s.%s\r\n", s.user, s.password)
-		}
+	c := &httpCaller{values: v}
+	c.headers = fmt.Sprintf("Accept-Encoding: gzip\r\nUser-Agent: %s\r\n", s.userAgent)
+	if s.user != "" {
+		c.headers += fmt.Sprintf("Authorization: Bearer %s.%s\r\n", s.user, s.password)
 	}
 	dialer := &net.Dialer{Timeout: answerTime}
 	for _, host := range strings.Split(s.address, ",") {
@@ -85,11 +81,6 @@ func (c *httpCaller) other(s *settings, _ *source) error {
 }
 
 func (c *httpCaller) put(key int) error {
-	if c.etcd {
-		return c.post("/v3/kv/put", fmt.Sprintf(`{"key":"%s","value":"%s"}`,
-			base64.StdEncoding.EncodeToString([]byte(keyName(key))),
-			base64.StdEncoding.EncodeToString(c.values.of(key))))
-	}
 	var token [idempotencyBytes]byte
 	if _, err := rand.Read(token[:]); err != nil {
 		return err
@@ -98,24 +89,8 @@ func (c *httpCaller) put(key int) error {
 	return c.ask("PUT", "/"+keyName(key), header, c.values.of(key))
 }
 
-func (c *httpCaller) get(key int, stale bool) error {
-	if c.etcd {
-		more := ""
-		if stale {
-			more = `,"serializable":true`
-		}
-		return c.post("/v3/kv/range", fmt.Sprintf(`{"key":"%s"%s}`,
-			base64.StdEncoding.EncodeToString([]byte(keyName(key))), more))
-	}
-	path := "/" + keyName(key)
-	if stale {
-		path += "?consistency=stale"
-	}
-	return c.ask("GET", path, "", nil)
-}
-
-func (c *httpCaller) post(path, body string) error {
-	return c.ask("POST", path, "", []byte(body))
+func (c *httpCaller) get(key int) error {
+	return c.ask("GET", "/"+keyName(key), "", nil)
 }
 
 // Sends a request to the next member, with the header lines in moreHeaders besides the usual ones.

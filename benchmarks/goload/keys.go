@@ -79,7 +79,3 @@ func (s *source) draw() int {
 	}
 	return sort.SearchFloat64s(s.sums, s.random.Float64()*s.sums[len(s.sums)-1])
 }
-
-func (s *source) oneOf(count int) bool {
-	return s.random.Intn(count) == 0
-}

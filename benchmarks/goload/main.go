@@ -1,12 +1,10 @@
 // Goload runs a load against a server, and prints the latencies as JSON.
 //
-// In a closed loop each caller has one request in flight.  An open loop (-rate) sends
-// requests at a fixed rate; latencies are measured from the time at which a request is
-// due, even if no caller is free then.
+// A load is a closed loop, in which each caller has one request in flight.
 //
-// Over HTTP it supports kvdb and etcd's JSON gateway.  Built with the tag etcd, it also
-// supports gRPC, with one instance of etcd's client per connection; callers can share
-// connections then, and there are more kinds of requests.
+// It supports kvdb's HTTP API.  Built with the tag etcd, it also supports gRPC, with one
+// instance of etcd's client per connection; callers can share connections then, and there
+// are more kinds of requests.
 package main
 
 import (
@@ -15,22 +13,18 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
-	"io"
 	"os"
-	"runtime"
 	"sync"
-	"sync/atomic"
-	"syscall"
 	"time"
 )
 
-// How long to wait for responses after the end of an open loop.
+// How long to wait for watch events after the end of a load.
 const grace = 10 * time.Second
 
 // A caller has one request in flight at a time.
 type caller interface {
 	put(key int) error
-	get(key int, stale bool) error
+	get(key int) error
 	// Sends a request of a kind that only gRPC supports.
 	other(s *settings, keys *source) error
 	// Creates what the requests need, such as leases, before the measurement starts.
@@ -41,12 +35,11 @@ type caller interface {
 }
 
 type settings struct {
-	transport, dialect, address, kind, skew string
+	transport, address, kind, skew          string
 	caFile, user, password, userAgent       string
 	connections, callers, seconds, watchers int
-	valueBytes, keys, span, starts, rate    int
+	valueBytes, keys, span, starts          int
 	seed                                    int64
-	untilEOF                                bool
 }
 
 // Returns the settings of TLS connections, or nil without TLS.
@@ -98,13 +91,8 @@ func ask(s *settings, keys *source, one caller) error {
 	switch s.kind {
 	case "put":
 		return one.put(keys.draw())
-	case "get", "stale":
-		return one.get(keys.draw(), s.kind == "stale")
-	case "mix", "half":
-		if keys.oneOf(map[string]int{"mix": 10, "half": 2}[s.kind]) {
-			return one.put(keys.draw())
-		}
-		return one.get(keys.draw(), false)
+	case "get":
+		return one.get(keys.draw())
 	default:
 		return one.other(s, keys)
 	}
@@ -149,61 +137,6 @@ func closed(s *settings, callers []caller) *figures {
 	}
 	group.Wait()
 	return sum(each, end.Sub(begun))
-}
-
-func open(s *settings, callers []caller) *figures {
-	total := s.rate * s.seconds
-	due := make(chan time.Time, total) // never full, so that sending never blocks
-	each := make([]*figures, len(callers))
-	var group sync.WaitGroup
-	begun := time.Now()
-	givenUp := begun.Add(time.Duration(s.seconds)*time.Second + grace)
-	stop := ended(s)
-	for number, one := range callers {
-		each[number] = newFigures()
-		group.Add(1)
-		go func(keys *source, one caller, noted *figures) {
-			defer group.Done()
-			for moment := range due {
-				if time.Now().After(givenUp) {
-					noted.note(0, fmt.Errorf("requests not sent in time"))
-					continue
-				}
-				err := ask(s, keys, one)
-				noted.note(time.Since(moment), err)
-			}
-		}(newSource(s, number), one, each[number])
-	}
-	runtime.LockOSThread() // for waitUntil
-	for number := 0; number < total && !stop.Load(); number++ {
-		moment := begun.Add(time.Duration(int64(number) * int64(time.Second) / int64(s.rate)))
-		waitUntil(moment)
-		due <- moment
-	}
-	close(due)
-	group.Wait()
-	return sum(each, time.Since(begun))
-}
-
-// Waits on the caller's thread: timers of the Go runtime are up to a millisecond late, those of
-// the kernel are not.
-func waitUntil(moment time.Time) {
-	for left := time.Until(moment); left > 0; left = time.Until(moment) {
-		pause := syscall.NsecToTimespec(int64(left))
-		_ = syscall.Nanosleep(&pause, nil) // if interrupted, it sleeps again
-	}
-}
-
-// Becomes true at the end of the standard input, if that ends the load.
-func ended(s *settings) *atomic.Bool {
-	stop := &atomic.Bool{}
-	if s.untilEOF {
-		go func() {
-			_, _ = io.Copy(io.Discard, os.Stdin) // an error ends the load too
-			stop.Store(true)
-		}()
-	}
-	return stop
 }
 
 func sum(each []*figures, taken time.Duration) *figures {
@@ -263,12 +196,8 @@ func run(s *settings) error {
 	switch {
 	case s.watchers > 0:
 		loop = watchedUpdates
-	case s.kind == "watch":
-		loop = watch
 	case s.seconds == 0:
 		loop = once
-	case s.rate > 0:
-		loop = open
 	}
 	told := loop(s, callers)
 	for _, one := range callers[:s.connections] {
@@ -280,26 +209,23 @@ func run(s *settings) error {
 func main() {
 	s := &settings{}
 	flag.StringVar(&s.transport, "transport", "http", "http or grpc")
-	flag.StringVar(&s.dialect, "dialect", "kvdb", "over HTTP: kvdb or etcd")
 	flag.StringVar(&s.address, "address", "", "host:port, or several with commas to ask in turn")
 	flag.StringVar(&s.caFile, "ca-file", "", "use TLS, and trust the CA in this file")
 	flag.StringVar(&s.user, "user", "", "over gRPC or kvdb's HTTP API: send this user's token")
 	flag.StringVar(&s.password, "password", "", "of -user")
 	flag.StringVar(&s.userAgent, "user-agent", "", "over kvdb's HTTP API: the header User-Agent")
-	flag.StringVar(&s.kind, "kind", "put", "put, get, stale, mix (a tenth puts) or half; over gRPC also"+
-		" txn, update, three-puts, range, page, count, delete, fill, lock, register, renew and watch")
+	flag.StringVar(&s.kind, "kind", "put", "put or get; over gRPC also"+
+		" update, three-puts, page, count, fill, lock, register and renew")
 	flag.StringVar(&s.skew, "skew", "uniform", "uniform or zipfian")
 	flag.IntVar(&s.connections, "connections", 1, "how many")
 	flag.IntVar(&s.callers, "callers", 0, "how many; 0 for one per connection; over HTTP, each has its own")
 	flag.IntVar(&s.seconds, "seconds", 1, "for how long; 0 for one request per caller")
-	flag.BoolVar(&s.untilEOF, "until-eof", false, "end at the end of the standard input")
 	flag.StringVar(&prefix, "prefix", prefix, "of all keys")
 	flag.IntVar(&s.valueBytes, "value-bytes", 64, "of each value")
 	flag.IntVar(&s.keys, "keys", 10000, "how many there are")
-	flag.IntVar(&s.span, "span", 0, "keys in a range, or watchers of each key")
+	flag.IntVar(&s.span, "span", 0, "keys in a page")
 	flag.IntVar(&s.starts, "starts", 0, "pages and counts start at one of this many first keys")
 	flag.IntVar(&s.watchers, "watchers", 0, "watchers of all keys that the kind update writes")
-	flag.IntVar(&s.rate, "rate", 0, "requests a second; 0 for a closed loop")
 	flag.Int64Var(&s.seed, "seed", 1, "of the keys that are drawn")
 	flag.Parse()
 	if s.callers == 0 {

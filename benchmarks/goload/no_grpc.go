@@ -8,10 +8,6 @@ func dialGRPC(*settings, *values) (caller, error) {
 	return nil, fmt.Errorf("built without etcd's client")
 }
 
-func watch(*settings, []caller) *figures {
-	panic("built without etcd's client")
-}
-
 func watchedUpdates(*settings, []caller) *figures {
 	panic("built without etcd's client")
 }

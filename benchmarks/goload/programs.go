@@ -76,13 +76,8 @@ func (c *grpcCaller) readPage(ending context.Context, s *settings, keys *source)
 	return err
 }
 
-// Counts all keys, or with -starts those from a random key to the last one.
+// Counts the keys from a random one of the first -starts keys to the last one.
 func (c *grpcCaller) count(ending context.Context, s *settings, keys *source) error {
-	if s.starts == 0 {
-		// The result is not checked, because another client may be deleting the keys.
-		_, err := c.client.Get(ending, prefix, clientv3.WithPrefix(), clientv3.WithCountOnly())
-		return err
-	}
 	first := keys.random.Intn(s.starts)
 	counted, err := c.client.Get(ending, keyName(first),
 		clientv3.WithRange(keyName(s.keys)), clientv3.WithCountOnly())

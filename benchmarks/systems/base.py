@@ -57,11 +57,6 @@ class System(ABC):
         """Why it cannot be measured on this machine, or None."""
         return None
 
-    @classmethod
-    def unfit(cls, load: Load) -> str | None:
-        """Why it does not support a load, or None."""
-        return None
-
     @abstractmethod
     def start(self) -> None:
         """
@@ -163,10 +158,6 @@ class HttpCluster(System):
     def absence(cls, goload: Goload) -> str | None:
         return wrk.absence()
 
-    @classmethod
-    def unfit(cls, load: Load) -> str | None:
-        return "it requires gRPC" if load.requires_grpc else None
-
     @abstractmethod
     def prepare(self) -> None:
         """Create the members, without starting them."""
@@ -257,7 +248,7 @@ class HttpCluster(System):
         """Write keys as `fill` does, in transactions of the Go client."""
         assert keys.start == 0, "the Go client writes from the first key on"
         load = self.own(Load(Kind.FILL, 1, value_bytes, len(keys)))
-        problem = self.run_goload(load, 0, dialect=None).problem
+        problem = self.run_goload(load, 0, over_grpc=True).problem
         if problem is not None:
             raise Failed(f"filling {self.name}: {problem}")
         tell(len(keys))
@@ -276,13 +267,13 @@ class HttpCluster(System):
         enable_accounts(leader.address, leader.tls, self.own(load).prefix)
 
     def run(self, load: Load, seconds: int, *, follower: bool = False) -> Figures:
-        if load.rate is not None or load.all_members:
-            return self.run_goload(load, seconds, self.dialect.name, follower=follower)
+        if load.all_members:
+            return self.run_goload(load, seconds, over_grpc=False)
         member = self.follower() if follower else self.leader()
-        return wrk.run(member.address, self.dialect.name, load, seconds)
+        return wrk.run(member.address, load, seconds)
 
     def run_goload(
-        self, load: Load, seconds: int, dialect: str | None, *, follower: bool = False
+        self, load: Load, seconds: int, *, over_grpc: bool, follower: bool = False
     ) -> Figures:
         """Run a load with the Go client; see `Goload.run`."""
         if load.all_members:
@@ -293,7 +284,7 @@ class HttpCluster(System):
             ",".join(member.address for member in members),
             load,
             seconds,
-            dialect=dialect,
+            over_grpc=over_grpc,
             ca_file=self.certificates.ca_file if self.certificates else None,
         )
 
@@ -312,12 +303,10 @@ class GrpcCluster(HttpCluster):
     def absence(cls, goload: Goload) -> str | None:
         return super().absence(goload) or goload.grpc_problem
 
-    @classmethod
-    def unfit(cls, load: Load) -> str | None:
-        return None
-
     def run(self, load: Load, seconds: int, *, follower: bool = False) -> Figures:
-        return self.run_goload(self.own(load), seconds, None, follower=follower)
+        return self.run_goload(
+            self.own(load), seconds, over_grpc=True, follower=follower
+        )
 
     def fill(self, keys: range, value_bytes: int, tell: Tell) -> None:
         self.fill_over_grpc(keys, value_bytes, tell)

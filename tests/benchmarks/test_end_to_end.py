@@ -19,26 +19,23 @@ from tests.support import ROOT
 from tests.support.processes import PATIENCE
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(wrk.absence() is not None, reason=wrk.absence() or "wrk is here")
-def test_baselines(tmp_path: Path) -> None:
+def test_the_suite_scale_is_valid_and_leaves_no_data(tmp_path: Path) -> None:
     output, data = tmp_path / "output", tmp_path / "data"
     data.mkdir()
     done = benchmarks(
-        *("--quick", "--systems", "bare-protocol,fdatasync"),
-        *("--suites", "puts", "--connections", "1"),
+        *("--quick", "--systems", "kvdb", "--suites", "scale"),
+        *("--sizes", "1", "--scale-keys", "1000"),
         *("--output", str(output), "--data-dir", str(data)),
+        seconds=2 * PATIENCE,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    told = json.loads((output / "results.json").read_text())
-    assert told["machine"]["kernel"]
-    measured = {m["system"]: m["figures"] for m in told["measurements"]}
-    assert (
-        measured["bare-protocol"]["requests"] > measured["fdatasync"]["requests"] / 50
-    )
-    assert measured["bare-protocol"]["errors"] == {}
-    assert "bare-protocol" in (output / "results.md").read_text()
-    assert (output / "put.svg").exists()
-    assert not list(data.iterdir())  # the data directory is removed
+    results = json.loads((output / "results.json").read_text())
+    assert results["machine"]["kernel"]
+    assert len(results["measurements"]) == 3
+    assert "get, 1,000 keys" in (output / "results.md").read_text()
+    assert not list(data.iterdir())
 
 
 @pytest.mark.slow

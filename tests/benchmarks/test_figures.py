@@ -6,7 +6,7 @@ import pytest
 
 from benchmarks import goload, wrk
 from benchmarks.answers import Answers, BadAnswer
-from benchmarks.dialect import Answer, EtcdGateway, Kvdb
+from benchmarks.dialect import EtcdGateway, Kvdb
 from benchmarks.latency import Histogram, Latency
 from benchmarks.load import Kind, Load, Values
 from benchmarks.process import Failed
@@ -89,10 +89,6 @@ def test_dialects() -> None:
     assert put == b"PUT /k1 HTTP/1.1\r\nHost: h:1\r\nContent-Length: 1\r\n\r\nv"
     gateway = EtcdGateway()
     assert gateway.put("k1", b"v").body == b'{"key":"azE=","value":"dg=="}'
-    assert gateway.get("k1", stale=True).body == b'{"key":"azE=","serializable":true}'
-    assert gateway.value(Answer(200, b'{"kvs":[{"value":"dg=="}]}')) == b"v"
-    assert gateway.value(Answer(200, b"{}")) is None
-    assert Kvdb().value(Answer(404, b"")) is None
 
 
 def test_values_differ_by_key_and_have_their_size() -> None:

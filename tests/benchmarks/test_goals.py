@@ -13,13 +13,14 @@ from benchmarks.goload import Goload
 from benchmarks.latency import Latency
 from benchmarks.load import Figures, Kind, Load
 from benchmarks.rounds import Cost, Measurement, Point, Results
+from benchmarks.settings import SUITES
 from benchmarks.systems import SYSTEMS
 from benchmarks.systems.etcd import EtcdGrpc, installed_etcd
 from benchmarks.systems.kvdb import KvdbGrpc, baseline_of
 
 
-def rates(suite, kind, by_system, open_rate=None, callers=32):
-    point = Point(kind.value, Load(kind, 1, 64, 100, rate=open_rate, callers=callers))
+def rates(suite, kind, by_system, callers=32):
+    point = Point(kind.value, Load(kind, 1, 64, 100, callers=callers))
     return [
         Measurement(suite, system, point, 1, Figures(rate, 1.0, Latency(1, 1, 1, 1)))
         for system, rate in by_system.items()
@@ -39,9 +40,8 @@ def test_pages_have_a_higher_goal_than_other_loads():
         + rates("tls", Kind.PAGE, {"kvdb-grpc": 190, "etcd-grpc": 100})
         + rates("small-pages", Kind.PAGE, {"kvdb-grpc": 200, "etcd-grpc": 100})
         + rates("renewals", Kind.RENEW, {"kvdb-grpc": 69, "etcd-grpc": 100})
-        + rates("grpc", Kind.GET, {"kvdb-grpc": 1, "etcd-grpc": 100})
     )
-    assert verdicts(results, "--suites", "tls,small-pages,renewals,grpc") == [
+    assert verdicts(results, "--suites", "tls,small-pages,renewals") == [
         ("tls: geometric mean: rate / etcd-grpc", 1.15, "missed"),
         ("tls: put: rate / etcd-grpc", 0.7, "met"),
         ("tls: page: rate / etcd-grpc", 1.9, "missed"),
@@ -96,17 +96,23 @@ def test_the_former_suite_leader_runs_its_successor():
     assert parse(["--suites", "tls,leader"]).suites == ("tls", "http")
 
 
+@pytest.mark.parametrize("name", ["puts", "grpc", "long-ranges", ""])
+def test_an_unknown_suite_is_refused_with_the_list_of_suites(name, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        parse(["--suites", f"tls,{name}"])
+    assert f"{name!r} is not one of {', '.join(SUITES)}" in capsys.readouterr().err
+
+
 def test_no_goal_is_met_without_both_figures():
     results = Results(rates("tls", Kind.PUT, {"kvdb-grpc": 100}))
     assert [row[1:] for row in verdicts(results)] == [(None, "not measured")] * 24
 
 
-def test_closed_loops_are_compared_with_the_baseline():
+def test_rates_are_compared_with_the_baseline():
     results = Results(
         rates("http", Kind.PUT, {"kvdb": 90, "baseline": 100, "etcd-grpc": 10})
-        + rates("open", Kind.PUT, {"kvdb": 50, "baseline": 50}, open_rate=50)
     )
-    assert verdicts(results, "--suites", "open,http") == [
+    assert verdicts(results, "--suites", "http") == [
         ("http: put: rate / baseline", 0.9, "missed")
     ]
 
@@ -126,7 +132,7 @@ def test_the_default_is_the_preset_goals_unless_suites_are_named():
     assert parse([]) == parse(["--preset", "goals"])
     assert parse([]).rounds == 5
     assert set(parse([]).suites) < set(parse(["--preset", "performance"]).suites)
-    assert parse(["--suites", "puts"]).systems == tuple(SYSTEMS)
+    assert parse(["--suites", "scale"]).systems == tuple(SYSTEMS)
 
 
 def test_a_baseline_starts_the_members_of_its_own_installation(tmp_path, capsys):

@@ -23,7 +23,7 @@ def test_the_load_sends_the_requests_of_the_python_client(tmp_path):
     with recording(FOUND, heads) as (address, _):
         for kind in (Kind.PUT, Kind.GET):
             load = Load(kind, connections=2, value_bytes=10, keys=1, logs_in=True)
-            assert goload.run(address, load, 0, dialect="kvdb").problem is None
+            assert goload.run(address, load, 0, over_grpc=False).problem is None
         with Client(f"http://{address}", token=accounts.TOKEN) as client:
             for _ in range(2):
                 client.put(key, b"v" * 10)

@@ -34,7 +34,7 @@ def measurement(
     system: str, number: int, requests: int, errors: dict[str, int] | None = None
 ) -> Measurement:
     figures = Figures(requests, 1.0, Latency(100, 200, 300, 400), errors or {})
-    return Measurement("puts", system, POINT, number, figures)
+    return Measurement("scale", system, POINT, number, figures)
 
 
 def test_the_ratio_follows_from_the_printed_rates() -> None:
@@ -99,13 +99,13 @@ def test_tables() -> None:
             measurement("kvdb", 1, 100),
             measurement("etcd-http", 1, 50),
             measurement("etcd-http", 2, 50, {"time-outs": 3}),
-            Measurement("puts", "kvdb", POINT, 2, None, "kvdb has ended"),
+            Measurement("scale", "kvdb", POINT, 2, None, "kvdb has ended"),
         ],
         [
-            Cost("costs", "killed", "kvdb", "ms", 1, 100.0),
-            Cost("costs", "killed", "kvdb", "ms", 2, 300.0),
-            Cost("costs", "killed", "etcd-http", "ms", 1, 400.0),
-            Cost("costs", "back", "etcd-http", "s", 1, None, "it is not"),
+            Cost("failover", "killed", "kvdb", "ms", 1, 100.0),
+            Cost("failover", "killed", "kvdb", "ms", 2, 300.0),
+            Cost("failover", "killed", "etcd-http", "ms", 1, 400.0),
+            Cost("failover", "back", "etcd-http", "s", 1, None, "it is not"),
         ],
     )
     details, ratios, costs, problems = report.tables(results)
