@@ -22,6 +22,7 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 `certificates`, `accounts`   TLS and access control for the clusters
 `availability`, `footprint`   the suites failover and memory
 `scale`                the suite scale
+`cliffs`               the suite cliffs
 `slow`                 the suite slow
 `goals`                the goals, and whether a run meets them
 `report`               tables, JSON, Markdown

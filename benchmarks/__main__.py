@@ -22,6 +22,8 @@ from rich.console import Console
 
 from benchmarks import report
 from benchmarks.availability import failover
+from benchmarks.cliffs.pieces import PIECES
+from benchmarks.cliffs.suite import cliffs
 from benchmarks.comparison import http, renewals, small_pages, tls
 from benchmarks.counts import counts
 from benchmarks.footprint import memory
@@ -51,6 +53,7 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "failover": failover,
     "memory": memory,
     "scale": scale,
+    "cliffs": cliffs,
     "slow": slow,
 }
 
@@ -62,6 +65,7 @@ _GOALS: Final[dict[str, object]] = {
         "http-costs",
         "client",
         "memory",
+        "cliffs",
         "slow",
     ),
     "systems": ("kvdb-grpc", "etcd-grpc"),
@@ -77,7 +81,7 @@ PRESETS: Final[dict[str, dict[str, object]]] = {
         **_GOALS,
         "suites": (
             *("tls", "small-pages", "http", "renewals", "counts", "http-costs"),
-            *("client", "failover", "memory", "slow"),
+            *("client", "failover", "memory", "cliffs", "slow"),
         ),
         "systems": ("kvdb", "etcd-http", "kvdb-grpc", "etcd-grpc"),
         "repetitions": 3,
@@ -98,6 +102,8 @@ QUICK: Final[dict[str, object]] = {
     "scale_keys": (1000, 5000),
     "sizes": (1, 3),
     "long_keys": 5000,
+    "cliff_keys": 2000,
+    "cliff_divisor": 20,
     "cells": ("sync-0.1s", "link-100mbit"),
     "slow_seconds": 1,
 }
@@ -201,6 +207,19 @@ def parse(arguments: list[str] | None) -> Settings:
     add("--sizes", type=_numbers, help="of clusters, in the suite scale")
     add("--long-keys", type=_number, help="in the suite counts")
     add(
+        "--pieces",
+        type=_names(tuple(PIECES)),
+        help=f"of the suite cliffs: any of {', '.join(PIECES)}",
+    )
+    add("--cliff-members", type=_number, help="in the suite cliffs; 1 by default")
+    add("--cliff-keys", type=_number, help="in the suite cliffs; 100000 by default")
+    add(
+        "--probe",
+        action="store_true",
+        default=None,
+        help="in the suite cliffs, measure how long another client's small puts wait",
+    )
+    add(
         "--cells",
         type=_names(tuple(CELLS)),
         help=f"of the suite slow: any of {', '.join(CELLS)}",
@@ -225,7 +244,7 @@ def parse(arguments: list[str] | None) -> Settings:
     if "skew" in chosen:
         chosen["skew"] = Skew(chosen["skew"])
     settings = Settings(**chosen)  # type: ignore[arg-type]
-    for name in ("keys", "memory_keys", "scale_keys", "long_keys"):
+    for name in ("keys", "memory_keys", "scale_keys", "long_keys", "cliff_keys"):
         count = getattr(settings, name)
         if max(count if isinstance(count, tuple) else (count,)) > MAX_KEYS:
             parser.error(f"too many keys: the limit is {MAX_KEYS:,}")
@@ -288,6 +307,7 @@ def main(arguments: list[str] | None = None) -> int:
     valid = all(m.valid for m in run.results.measurements)
     valid &= all(cost.value is not None for cost in run.results.costs)
     valid &= all(outcome.problem is None for outcome in run.results.outcomes)
+    valid &= all(timing.failure is None for timing in run.results.timings)
     return 0 if valid else 1
 
 

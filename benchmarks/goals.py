@@ -13,6 +13,7 @@ from typing import Final
 from attrs import frozen
 
 from benchmarks import counts, footprint, http_costs, python_client
+from benchmarks.cliffs import pieces
 from benchmarks.load import Kind, Load
 from benchmarks.rounds import (
     Measurement,
@@ -87,6 +88,7 @@ def goals(results: Results, settings: Settings) -> list[Goal]:
         *_http_costs(results, settings),
         *_client(results, settings),
         *_memory(results, settings),
+        *_cliffs(results, settings),
         *_failures(results, settings),
         *_against_baseline(results),
     ]
@@ -174,6 +176,22 @@ def _memory(results: Results, settings: Settings) -> Iterator[Goal]:
         median_cost(results.costs, EtcdGrpc.name, row),
     )
     yield Goal(f"memory: {row} / {EtcdGrpc.name}", share, MEMORY, is_upper_bound=True)
+
+
+def _cliffs(results: Results, settings: Settings) -> Iterator[Goal]:
+    # The goals are for one member that serves nobody else.
+    is_as_set = settings.cliff_members == 1 and not settings.probe
+    if pieces.SUITE not in settings.suites or not is_as_set:
+        return
+    ours, etcd = KvdbGrpc.name, EtcdGrpc.name
+    for name in settings.pieces:
+        found = pieces.multiple(results.timings, name, ours, etcd)
+        what = f"{pieces.SUITE}: {name}: time / {etcd}"
+        yield Goal(what, found, pieces.PIECES[name].goal, is_upper_bound=True)
+    if settings.pieces == tuple(pieces.PIECES):
+        mean = pieces.mean_multiple(results.timings, settings.pieces, ours, etcd)
+        what = f"{pieces.SUITE}: geometric mean: time / {etcd}"
+        yield Goal(what, mean, pieces.MEAN_GOAL, is_upper_bound=True)
 
 
 def _failures(results: Results, settings: Settings) -> Iterator[Goal]:

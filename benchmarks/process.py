@@ -213,6 +213,14 @@ class Process:
         """Its resource usage."""
         return usage_of(self.running.pid)
 
+    def reset_peak_memory(self) -> bool:
+        """Make `Usage.peak_bytes` count from now on; return whether that worked."""
+        try:
+            Path(f"/proc/{self.running.pid}/clear_refs").write_text("5")
+        except OSError:
+            return False
+        return True
+
     def signal(self, number: signal.Signals) -> None:
         """Send it a signal."""
         self.running.send_signal(number)

@@ -15,6 +15,7 @@ from rich import box
 from rich.console import Console
 from rich.table import Table as RichTable
 
+from benchmarks.cliffs.pieces import Timing, mean_multiple, multiple
 from benchmarks.goals import Goal
 from benchmarks.rounds import (
     Cost,
@@ -32,6 +33,7 @@ from benchmarks.slow.client import Call
 
 OURS: Final = "kvdb"
 OURS_OVER_GRPC: Final = "kvdb-grpc"
+ETCD: Final = "etcd-grpc"
 NOTHING: Final = "–"
 SUITES_WITH_MEAN: Final = ("tls",)
 """The suites whose table of ratios ends with the geometric mean of all points."""
@@ -68,7 +70,7 @@ def markdown(table: Table) -> str:
     lines = [f"### {table.title}", ""]
     ruler = ["---", *(["---:"] * (len(table.columns) - 1))]
     for row in (table.columns, ruler, *table.rows):
-        cells = (cell.replace("|", "\\|") for cell in row)
+        cells = (cell.replace("|", "\\|").replace("\n", " ") for cell in row)
         lines.append("| " + " | ".join(cells) + " |")
     return "\n".join(lines) + "\n"
 
@@ -85,6 +87,10 @@ def tables(results: Results, goals: Sequence[Goal] = ()) -> list[Table]:
     for suite in dict.fromkeys(cost.suite for cost in results.costs):
         costs = [cost for cost in results.costs if cost.suite == suite]
         found.append(_costs(suite, costs))
+    if results.timings:
+        found += [_times(results.timings), _peaks(results.timings)]
+    if any(timing.waits for timing in results.timings):
+        found.append(_waits(results.timings))
     if outcomes := [one for one in results.outcomes if one.problem is None]:
         found.append(_outcomes(outcomes))
     problems = _problems(results)
@@ -109,7 +115,7 @@ def _labels(measured: Iterable[Measurement]) -> list[str]:
     return list(dict.fromkeys(m.point.label for m in measured))
 
 
-def _systems(measured: Iterable[Measurement | Cost]) -> list[str]:
+def _systems(measured: Iterable[Measurement | Cost | Timing]) -> list[str]:
     return list(dict.fromkeys(m.system for m in measured))
 
 
@@ -254,6 +260,61 @@ def _cost(values: list[float], unit: str, *, failed: bool) -> str:
     return said + (", then failed" if failed else "")
 
 
+def _by_piece(timings: list[Timing]) -> dict[str, list[Timing]]:
+    """The timings of each piece, in the order of `_systems`, with gaps filled."""
+    found = {(one.piece, one.system): one for one in timings}
+    return {
+        piece: [
+            found.get((piece, system), Timing(piece, system))
+            for system in _systems(timings)
+        ]
+        for piece in dict.fromkeys(one.piece for one in timings)
+    }
+
+
+def _times(timings: list[Timing]) -> Table:
+    systems = _systems(timings)
+    # With --baseline, both installations of kvdb are compared with etcd.
+    compared = [one for one in systems if one != ETCD] if ETCD in systems else []
+    # Headings of two lines leave room for the pieces' names on a narrow terminal.
+    short = {system: system.removesuffix("-grpc") for system in systems}
+    columns = ["piece", *(f"{short[system]}\ns" for system in systems)]
+    columns += [f"{short[system]}\n/ {short[ETCD]}" for system in compared]
+    columns += [f"{short[system]}\nCPU s" for system in systems]
+    table = Table("cliffs: elapsed time, and CPU time of all members", columns)
+    by_piece = _by_piece(timings)
+    for piece, row in by_piece.items():
+        elapsed = ["failed" if one.failure else _number(one.seconds) for one in row]
+        multiples = [_number(multiple(timings, piece, one, ETCD)) for one in compared]
+        cpu = ["failed" if one.failure else _number(one.cpu_seconds) for one in row]
+        table.rows.append([piece, *elapsed, *multiples, *cpu])
+    if compared:
+        means = [_number(mean_multiple(timings, by_piece, s, ETCD)) for s in compared]
+        blanks = [""] * len(systems)
+        table.rows.append(["geometric mean", *blanks, *means, *blanks])
+    return table
+
+
+def _peaks(timings: list[Timing]) -> Table:
+    columns = ["piece", *(f"{system} MB" for system in _systems(timings))]
+    table = Table("cliffs: peak resident memory of the largest member", columns)
+    for piece, row in _by_piece(timings).items():
+        peaks = (one.peak_bytes and one.peak_bytes / 1e6 for one in row)
+        table.rows.append([piece, *map(_number, peaks)])
+    return table
+
+
+def _waits(timings: list[Timing]) -> Table:
+    columns = ["piece", "system", "puts", "failed", "median ms", "p99 ms", "longest ms"]
+    table = Table("cliffs: small puts of another client during each piece", columns)
+    for one in timings:
+        if (waits := one.waits) is not None:
+            row = [one.piece, one.system, f"{waits.puts:,}", f"{waits.failed:,}"]
+            taken = (waits.latency.p50, waits.latency.p99, waits.latency.max)
+            table.rows.append([*row, *(_number(each / 1000) for each in taken)])
+    return table
+
+
 def _outcomes(outcomes: list[Outcome]) -> Table:
     columns = ["cell", "system", "requests", "failed %", "elections"]
     table = Table(
@@ -282,6 +343,9 @@ def _problems(results: Results) -> Table:
     for cost in results.costs:
         if cost.value is None:
             table.rows.append([f"{cost.what}: {cost.system}", str(cost.failure)])
+    for timing in results.timings:
+        if timing.failure is not None:
+            table.rows.append([f"{timing.piece}: {timing.system}", timing.failure])
     for outcome in results.outcomes:
         if outcome.problem is not None:
             table.rows.append([f"{outcome.cell}: {outcome.system}", outcome.problem])

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from attrs import asdict, define, field, frozen
 
+from benchmarks.cliffs.pieces import Timing
 from benchmarks.load import Figures, Load
 from benchmarks.process import Failed, Usage
 from benchmarks.slow.cells import Outcome
@@ -82,6 +83,7 @@ class Results:
     All results.
 
     @ivar outcomes: the results of the suite slow.
+    @ivar timings: the results of the suite cliffs.
     @ivar skipped: suites and systems that were not measured, with the reason.
     @ivar notes: remarks needed to interpret the results.
     """
@@ -91,6 +93,7 @@ class Results:
     skipped: dict[str, str] = field(factory=dict)
     notes: list[str] = field(factory=list)
     outcomes: list[Outcome] = field(factory=list)
+    timings: list[Timing] = field(factory=list)
 
     def note(self, lines: Iterable[str]) -> None:
         """Add notes, without duplicates."""

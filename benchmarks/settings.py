@@ -9,12 +9,13 @@ from typing import Final
 
 from attrs import frozen
 
+from benchmarks.cliffs.pieces import PIECES
 from benchmarks.load import Skew
 from benchmarks.slow.cells import CELLS
 
 SUITES: Final = (
     *("tls", "small-pages", "http", "renewals", "counts", "http-costs", "client"),
-    *("failover", "memory", "scale", "slow"),
+    *("failover", "memory", "scale", "cliffs", "slow"),
 )
 """In the order in which they run."""
 
@@ -33,6 +34,12 @@ class Settings:
     @ivar memory_keys: number of keys with which memory is measured.
     @ivar sizes: numbers of members.
     @ivar long_keys: number of keys in the suite counts.
+    @ivar pieces: the names of the pieces that the suite cliffs measures.
+    @ivar cliff_members: number of members in the suite cliffs.
+    @ivar cliff_keys: number of keys in the suite cliffs.
+    @ivar cliff_divisor: divides the amounts of work in the suite cliffs that do not
+        follow from `cliff_keys`, for a short trial.
+    @ivar probe: whether another client measures small puts while each piece runs.
     @ivar cells: the names of the cells of the suite slow.
     @ivar slow_seconds: the duration of the load in the suite slow.
     @ivar clusters_at_once: how many clusters the suite slow measures at the same time.
@@ -57,6 +64,11 @@ class Settings:
     scale_keys: tuple[int, ...] = (10_000, 100_000, 1_000_000, 10_000_000)
     sizes: tuple[int, ...] = (1, 3, 5, 7)
     long_keys: int = 1_000_000
+    pieces: tuple[str, ...] = tuple(PIECES)
+    cliff_members: int = 1
+    cliff_keys: int = 100_000
+    cliff_divisor: int = 1
+    probe: bool = False
     cells: tuple[str, ...] = tuple(CELLS)
     slow_seconds: int = 60
     clusters_at_once: int = 6

@@ -4,7 +4,7 @@
 //
 // It supports kvdb's HTTP API.  Built with the tag etcd, it also supports gRPC, with one
 // instance of etcd's client per connection; callers can share connections then, and there
-// are more kinds of requests.
+// are more kinds of requests.  That build also runs the pieces of work in piece.go.
 package main
 
 import (
@@ -39,6 +39,9 @@ type settings struct {
 	caFile, user, password, userAgent       string
 	connections, callers, seconds, watchers int
 	valueBytes, keys, span, starts          int
+	piece, pids                             string
+	divisor                                 int
+	probes                                  bool
 	seed                                    int64
 }
 
@@ -185,6 +188,9 @@ func prepareAll(s *settings, callers []caller) error {
 }
 
 func run(s *settings) error {
+	if s.piece != "" {
+		return runPiece(s)
+	}
 	callers, err := connect(s)
 	if err != nil {
 		return err
@@ -227,6 +233,10 @@ func main() {
 	flag.IntVar(&s.starts, "starts", 0, "pages and counts start at one of this many first keys")
 	flag.IntVar(&s.watchers, "watchers", 0, "watchers of all keys that the kind update writes")
 	flag.Int64Var(&s.seed, "seed", 1, "of the keys that are drawn")
+	flag.StringVar(&s.piece, "piece", "", "run this piece of work instead of a load")
+	flag.StringVar(&s.pids, "pids", "", "with -piece: the members' process ids, with commas")
+	flag.IntVar(&s.divisor, "divisor", 1, "with -piece: divides the amounts that -keys does not set")
+	flag.BoolVar(&s.probes, "probe", false, "with -piece: measure small puts of another client meanwhile")
 	flag.Parse()
 	if s.callers == 0 {
 		s.callers = s.connections

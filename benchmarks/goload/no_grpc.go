@@ -8,6 +8,10 @@ func dialGRPC(*settings, *values) (caller, error) {
 	return nil, fmt.Errorf("built without etcd's client")
 }
 
+func runPiece(*settings) error {
+	return fmt.Errorf("built without etcd's client")
+}
+
 func watchedUpdates(*settings, []caller) *figures {
 	panic("built without etcd's client")
 }
