@@ -362,6 +362,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "REMEDIES": "kvdb.node.explanations:REMEDIES",
         "RETRY": "kvdb.node.explanations:RETRY",
     },
+    "kvdb.etcd.transports.rpc": {
+        "WAITING_METHODS": "kvdb.etcd.transports.ledger:WAITING_METHODS",
+    },
     "kvdb.http.connection": {
         "DUE": "kvdb.http.connection:ASKED",
         "PlainRequest": "kvdb.http.heads:Head",

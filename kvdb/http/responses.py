@@ -229,6 +229,18 @@ def encode_response(
     return b"".join(parts)
 
 
+def encode_stream_head(
+    headers: Mapping[bytes, bytes], first: bytes, version: bytes
+) -> bytes:
+    """
+    Encode the head of a streaming response, whose status is 200.
+
+    @param first: encoded headers that come before `headers`.
+    """
+    lines = [_line_start(name) + value + b"\r\n" for name, value in headers.items()]
+    return b"".join([version, _STATUS_LINES[200], first, *lines, _END_WITHOUT_LENGTH])
+
+
 @cache  # only the code chooses the names of a response's headers
 def _line_start(name: bytes) -> bytes:
     return (_NAMES.get(name) or name.title()) + b": "

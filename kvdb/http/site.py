@@ -19,8 +19,8 @@ The number of connections is limited by `--max-connections`, bodies by
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Generator, Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Collection, Generator, Iterator
 from functools import partial
 from heapq import nsmallest
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -112,21 +112,11 @@ HTTP_METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
 
 
 class Calls(Protocol):
-    """
-    The statistics of gRPC calls that metrics report; `kvdb.etcd.transports.rpc` keeps
-    them.
-    """
-
-    started: Counter[str]
-    received_bytes: int
-    sent_bytes: int
+    """The server of gRPC calls (`kvdb.etcd.transports.rpc`), as metrics see it."""
 
     @property
-    def counts(self) -> Mapping[tuple[str, Any], int]:
-        """The number of gRPC calls that have ended, by method and status."""
-
-    def durations(self) -> Iterator[tuple[str, Histogram]]:
-        """Yield each gRPC method's name with the histogram of its calls' durations."""
+    def ledger(self) -> Any:
+        """The statistics of all calls of etcd's API (`kvdb.etcd.transports.ledger`)."""
 
 
 class Site(server.Site):
@@ -146,7 +136,7 @@ class Site(server.Site):
         from `unsent`, so that exceeding it ends a stream and not a whole connection.
     @ivar http2: serves connections that begin with the preface of HTTP/2; None if they
         are refused like other invalid requests.
-    @ivar calls: the statistics of gRPC calls; None if gRPC is not served.
+    @ivar calls: the server of gRPC calls; None if gRPC is not served.
     @ivar is_urgent: returns whether a request for a given URL is served even on a
         connection that was accepted beyond `--max-connections`.
     @ivar limit_hits: counts how often clients exceed each of the server's limits.

@@ -34,6 +34,8 @@ from kvdb.http.checks import (
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
 from kvdb.http.streaming import StreamingResponse
+from kvdb.http.tasks import Stepwise
+from kvdb.http.turns import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.handlers import (
     backup,
@@ -68,6 +70,9 @@ that names a key, which is any path that kvdb does not reserve for its own use."
 KEY_ROUTE: Final = "key"
 """The route label in metrics for requests that read or write a single key."""
 
+ETCD_ROUTE: Final = "etcd"
+"""The route label in metrics for the calls of etcd's JSON API."""
+
 _NO_LIMIT: Final = 1 << 30
 """A maximum key length that is never reached.  It is used when a key is parsed only to
 check permissions, because refusing keys that are too long is left to the request's
@@ -86,7 +91,10 @@ def _dashboard(context: Context, request: ApiRequest) -> Handled:
     return context.dashboard.get(request)
 
 
-def _gateway(context: Context, request: ApiRequest) -> Handled:
+@Stepwise
+def _gateway(
+    context: Context, request: ApiRequest
+) -> Steps[Response | StreamingResponse]:
     return context.gateway.post(request)
 
 
@@ -222,7 +230,7 @@ ENDPOINTS: Final[Sequence[Endpoint]] = (
     Endpoint("GET", "/_/ui/", _NOTHING, "ui", _dashboard),
     Endpoint("GET", "/_/ui/<rest:file>", _NOTHING, "ui", _dashboard),
     # The services check permissions themselves, for JSON and gRPC alike.
-    Endpoint("POST", "/v3/<rest:call>", _NOTHING, "etcd", _gateway, heeds=()),
+    Endpoint("POST", "/v3/<rest:call>", _NOTHING, ETCD_ROUTE, _gateway, heeds=()),
 )
 
 ETCD_PROBE: Final = Endpoint(
@@ -231,7 +239,7 @@ ETCD_PROBE: Final = Endpoint(
 """The endpoint for `/livez`, `/readyz` and their subpaths.  These paths are ordinary
 keys unless the server runs with `--etcd-probes`."""
 
-STREAMS: Final = frozenset({"watch", "snapshot", "etcd"})
+STREAMS: Final = frozenset({"watch", "snapshot", ETCD_ROUTE})
 """The names, as in the metrics' route label, of the endpoints whose responses may last
 as long as the client reads."""
 

@@ -1,5 +1,6 @@
 """
-The fast path: ordinary HTTP/1 requests on keys and leases, without twisted.web.
+The fast path: ordinary HTTP/1 requests on keys and leases, and the short calls of
+etcd's JSON API, without twisted.web.
 
 twisted.web and Klein cost ten times as much as the read of a key.  The fast path
 replaces only their work: it parses a request's head (`kvdb.http.heads`), and encodes
@@ -23,24 +24,43 @@ from attrs import evolve
 from twisted.web import http, server
 
 from kvdb.access.rights import Right
+from kvdb.etcd.transports.gateway import ETCD_PREFIXES, KEEP_ALIVE, PATHS
 from kvdb.former_names import keep_former_names
 from kvdb.http.bounded_request import REFUSALS, WITH_BODY
 from kvdb.http.checks import READS, check_plus
 from kvdb.http.connection import HTTPConnection
+from kvdb.http.direct_stream import DirectStream
 from kvdb.http.heads import Fields, parse_head
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, encode_response, error_response
+from kvdb.http.streaming import StreamingResponse
 from kvdb.http.tasks import Task
 from kvdb.rest.body_limits import body_limit_of
 from kvdb.rest.dispatch import Dispatcher
-from kvdb.rest.endpoints import ENDPOINTS, KEY_ROUTE, Endpoint
+from kvdb.rest.endpoints import (
+    ENDPOINTS,
+    ETCD_ROUTE,
+    KEY_ROUTE,
+    LASTING_CALLS,
+    Endpoint,
+)
 from kvdb.rest.handlers import keys
 from kvdb.rest.parsing import PERCENT, query_args, target_path
 from kvdb.rest.routes import endpoint_of
 
-HOT_ROUTES: Final = frozenset({KEY_ROUTE, "list", "txn", "leases"})
+HOT_ROUTES: Final = frozenset({KEY_ROUTE, "list", "txn", "leases", ETCD_ROUTE})
 """The names, as in the metrics' route label, of the endpoints that the fast path
-serves.  None of them has a streaming response."""
+serves.  Of etcd's JSON API it serves only the `HOT_CALLS`."""
+
+HOT_CALLS: Final = frozenset(
+    prefix + path.encode()
+    for prefix in ETCD_PREFIXES
+    for path, method in PATHS.items()
+    if (method is KEEP_ALIVE or not method.server_streaming)
+    and method.name.rpartition("/")[2] not in LASTING_CALLS
+)
+"""The paths of etcd's JSON API that the fast path serves.  The other calls may occupy
+their connection indefinitely, which only twisted.web's requests account for."""
 
 MAX_BATCH_BYTES: Final = 1 << 20
 """The most bytes of the fast path's responses that are collected to be sent together
@@ -111,6 +131,8 @@ class KeyFastPath:
         endpoint = endpoint_of(method, path, self._has_probes)
         if endpoint is None or fields.length > self._max_bodies.get(endpoint, -1):
             return None
+        if endpoint.label == ETCD_ROUTE and path not in HOT_CALLS:
+            return None
         # `bytes` returns the empty body, and `start` replaces it if there is one.
         request = ApiRequest(
             method, path, args, fields.headers, bytes, connection.address
@@ -166,7 +188,7 @@ class _Exchange(Task[Any]):
 
     __slots__ = (
         *("_begun", "_connection", "_endpoint", "_fast_path", "_fields", "_request"),
-        *("body_end", "body_start", "is_light"),
+        *("body_end", "body_start", "is_light", "_stream"),
     )
 
     def __init__(
@@ -180,6 +202,7 @@ class _Exchange(Task[Any]):
     ) -> None:
         Task.__init__(self)
         self._begun: float | None = None  # when it was complete, if it is measured
+        self._stream: DirectStream | None = None  # writes a streaming response
         self._fast_path = fast_path
         self._connection = connection
         self._request = request
@@ -196,7 +219,12 @@ class _Exchange(Task[Any]):
         dispatcher = fast_path.dispatcher
         if fast_path.context.activity.is_observed:
             dispatcher.observe(request, endpoint, length)
-        if endpoint.handler is not keys.get or next(fast_path.is_sampled):
+        # The durations of etcd's calls are measured by method, in their ledger.
+        if (
+            next(fast_path.is_sampled)
+            if endpoint.handler is keys.get
+            else endpoint.label != ETCD_ROUTE
+        ):
             self._begun = fast_path.context.clock.seconds()
         transport = self._connection.transport
         self.steps = dispatcher.serve(request, endpoint, transport, False)
@@ -206,9 +234,14 @@ class _Exchange(Task[Any]):
         if self._request.action is not None:
             self._request.action.has_hung_up = True
         self.cancel()
+        if self._stream is not None:
+            self._stream.hang_up()
 
     def succeeded(self, result: Any) -> None:
         """Count the request in the metrics, and send its response, `result`."""
+        if type(result) is StreamingResponse:
+            self._send_stream(result)
+            return
         if self._is_cancelled:
             return
         fast_path, fields, connection = self._fast_path, self._fields, self._connection
@@ -232,6 +265,22 @@ class _Exchange(Task[Any]):
             first += b"Connection: close\r\n"
         encoded = encode_response(result, first, fields.version, method != b"HEAD")
         connection.respond(encoded, closes)
+
+    def _send_stream(self, response: StreamingResponse) -> None:
+        """Send a response that is too long to be held in memory, such as a range."""
+        if self._is_cancelled:
+            response.drop()
+            return
+        fast_path, fields, connection = self._fast_path, self._fields, self._connection
+        cors = fast_path.origins.headers(fields.headers.get("origin"))
+        response = evolve(response, headers={**cors, **response.headers})
+        counted = self._endpoint.label, self._request.method.decode(), 200
+
+        def count(_: object) -> None:
+            connection.site.counts[counted] += 1
+
+        self._stream = DirectStream(connection, fields.version)
+        self._stream.start(response, fast_path.first_headers(False)).addCallback(count)
 
     def failed(self, error: BaseException) -> None:
         self.succeeded(error_response(error, self._fast_path.context.limit_hits))

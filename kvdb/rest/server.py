@@ -17,6 +17,7 @@ from kvdb.etcd.actions import CallActions
 from kvdb.etcd.server import make_services
 from kvdb.etcd.transports.framing import max_message_bytes
 from kvdb.etcd.transports.gateway import ETCD_PREFIXES, Gateway, method_at
+from kvdb.etcd.transports.ledger import Ledger
 from kvdb.etcd.transports.rpc import GrpcService
 from kvdb.http.bounded_request import BoundedRequest
 from kvdb.http.responses import Problem
@@ -98,14 +99,14 @@ def make_site(
         renewals=own_renewals,
     )
     activity = Activity(database, clock, guard, audit)
-    actions = CallActions(activity, database)
+    ledger = Ledger(clock, limit_hits, CallActions(activity, database))
     context = Context(
         database=database,
         clock=clock,
         turns=turns,
         settings=settings,
         limit_hits=limit_hits,
-        gateway=Gateway(services, clock, turns, limit_hits, actions),
+        gateway=Gateway(services, clock, turns, ledger),
         activity=activity,
         exposition=exposition,
         rates=rates,
@@ -117,10 +118,9 @@ def make_site(
         services,
         clock,
         turns,
-        limit_hits,
+        ledger,
         max_message_bytes(settings.max_request_bytes),
         certificates_are_optional=guard is not None and guard.certificates_are_optional,
-        actions=actions,
         turns_away=database.health.turns_clients_away,
     )
     owners = MemberPools(

@@ -42,6 +42,7 @@ class Keyspace:
         divergence.
     @ivar compared: the number of keys that the compares of transactions have read since
         `Store.apply` last reset the counter.
+    @ivar puts, deletions: the numbers of keys set and deleted, for the metrics.
     """
 
     batch: WriteBatch
@@ -52,6 +53,8 @@ class Keyspace:
     revision: int = 0
     recent: RecordCache = field(factory=RecordCache)
     compared: int = 0
+    puts: int = 0
+    deletions: int = 0
 
     def current(self, record_key: bytes) -> bytes | None:
         """
@@ -91,6 +94,7 @@ class Keyspace:
         """
         if not joins:
             self.revision += 1
+        self.puts += 1
         revision = self.revision
         name = b"k" + key
         if current is None:
@@ -119,6 +123,7 @@ class Keyspace:
         """
         if not joins:
             self.revision += 1
+        self.deletions += 1
         _, previous, _, lease = RECORD.unpack_from(current)
         name = b"k" + key
         self.batch.changes[name] = None
@@ -139,6 +144,7 @@ class Keyspace:
         """
         if not joins:
             self.revision += 1
+        self.deletions += len(removal.keys)
         self.batch.long_write = removal.write
         self.leases.note_abandoned(removal.abandoned, self.revision)
         self.recent.clear()  # cheaper than removing each key

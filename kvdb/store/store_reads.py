@@ -201,6 +201,10 @@ class StoreReads:
         index = self._keys.index
         return index.usage(keys) if index.count_slice(keys) else None
 
+    def count_changes(self) -> tuple[int, int]:
+        """Return how many keys were set and deleted since the store was opened."""
+        return self._keys.puts, self._keys.deletions
+
     def count_keys(self) -> int | None:
         """
         The number of keys in the store; None while they are still being counted.  Like

@@ -48,7 +48,7 @@ def test_old_requests_leave_the_window():
 
 def test_counting_stops_when_nobody_asks():
     server = Observed(audit=False)
-    activity = server.site.calls.actions.activity
+    activity = server.site.calls.ledger.actions.activity
     assert not activity.is_observed
     server.top()
     assert activity.is_observed

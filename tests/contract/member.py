@@ -168,7 +168,7 @@ class Member:
             self.database.apply(*account_changes({"user": _grants(rights)}))
         if path.store_format is not None:
             self.database.store.format_version = path.store_format
-        settings = RestSettings(has_fast_path=transport == "fast")
+        settings = RestSettings(has_fast_path=transport.startswith("fast"))
         self.site: Any = make_site(self.database, self.clock, settings, guard=guard)
         self._fill_caches()
 
@@ -185,7 +185,7 @@ class Member:
         target, body = self.path.target, self.path.body
         if self.transport == "grpc":
             return self._grpc(target, body, user)
-        if self.transport == "json":
+        if self.transport.endswith("json"):
             return self._json(target, body, user)
         return self._http(target, json.dumps(body).encode() if body else b"", user)
 

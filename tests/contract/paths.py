@@ -74,7 +74,8 @@ class Path:
     def transports(self) -> Sequence[str]:
         """Every way in which the request can arrive."""
         if self.is_etcd:
-            return ("grpc", "json") if self.target in JSON_ADDRESSES else ("grpc",)
+            has_json = self.target in JSON_ADDRESSES
+            return ("grpc", "json", "fast json") if has_json else ("grpc",)
         is_hot = label_of(self.target.split()[1].encode()) in HOT_ROUTES
         return ("fast", "slow") if is_hot else ("slow",)
 

@@ -126,7 +126,7 @@ def test_the_request_takes_its_path(path, transport, start):
         served(member)
         assert member.database.trace == set(path.trace.split()), access
         if not path.is_etcd:
-            assert member.has_used_fast_path == (transport == "fast"), access
+            assert member.has_used_fast_path == transport.startswith("fast"), access
 
 
 # Permissions.

@@ -21,6 +21,7 @@ from kvdb.etcd.transports.json_codec import message_of
 from kvdb.etcd.transports.rpc import GrpcService
 from kvdb.http.request import ApiRequest
 from kvdb.http.streaming import PIECE_BYTES
+from kvdb.http.tasks import start
 from kvdb.http.turns import Turns
 from kvdb.http2.stream import INTERNAL_ERROR
 from kvdb.node import large_revisions
@@ -154,7 +155,7 @@ class JsonClient(HttpClient):
         clock = self.world.clock
         found: list[Any] = []
         gateway = Gateway(self.world.services, clock, Turns(clock))
-        gateway.post(request).addCallback(found.append)
+        start(gateway.post(request)).addCallback(found.append)
         self.source = found[0].begin(self)
 
     def deletions(self) -> list[tuple[bytes, bytes]]:

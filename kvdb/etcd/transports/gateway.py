@@ -6,40 +6,50 @@ Requests and responses are the messages of gRPC in the mapping of
 one on each line.  All requests of a stream are in the body of the HTTP request, one
 after another.
 
-Rules: the status of a stream that fails before its first response is that of the error.
+Rules:
+
+* The status of a stream that fails before its first response is that of the error.
+* The stream of lease renewals ends as soon as its requests are answered.  So its lines
+  are sent as one complete response, after which the client can reuse its connection.
+* Each call is recorded in the `Ledger`, which gRPC shares.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from http import HTTPStatus
 from typing import Any, Final
 
 from attrs import Factory, define, field
 from google.protobuf.message import Message
-from twisted.internet.defer import Deferred, inlineCallbacks, maybeDeferred
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvdb.activity.action import Action
 from kvdb.common.json_fields import JSON_DECODER
-from kvdb.etcd.actions import CallActions, failed
 from kvdb.etcd.calls import (
     ROTATE_KEY,
     Caller,
     LongResponse,
+    Pending,
     Requests,
     Services,
     Streaming,
     UnaryResponse,
-    call_unary,
 )
 from kvdb.etcd.errors import Code, EtcdError, error_of
 from kvdb.etcd.messages import METHODS, Method, TxnResponse
-from kvdb.etcd.transports.json_codec import json_of, message_of, slices_of
+from kvdb.etcd.transports.json_codec import (
+    Slice,
+    json_of,
+    message_of,
+    slices_of,
+    text_of,
+)
+from kvdb.etcd.transports.ledger import Call, Ledger
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, Problem, Response
 from kvdb.http.streaming import Sink, Source, StreamingResponse
@@ -149,6 +159,9 @@ PATHS: Final[Mapping[str, Method]] = {
 }
 """The gRPC method for each path of the JSON API, without the `/v3/` prefix."""
 
+KEEP_ALIVE: Final = PATHS["lease/keepalive"]
+"""The method that renews leases: the only stream whose HTTP response is complete."""
+
 HTTP_STATUSES: Final[Mapping[Code, int]] = {
     Code.CANCELLED: 408,
     Code.UNKNOWN: 500,
@@ -179,96 +192,109 @@ class Gateway:
     """
     Serves etcd's API as JSON over HTTP, at all paths below `ETCD_PREFIXES`.
 
-    @ivar actions: reports calls to the audit log and `top`; None to report none.
+    @ivar ledger: counts and reports the calls; by default, a new one.
     """
 
     services: Services
     clock: IReactorTime
     turns: Turns
-    limit_hits: LimitHits = Factory(lambda self: LimitHits(self.clock), takes_self=True)
-    actions: CallActions | None = None
+    ledger: Ledger = Factory(
+        lambda self: Ledger(self.clock, LimitHits(self.clock)), takes_self=True
+    )
 
-    def post(self, request: ApiRequest) -> Deferred[Response | StreamingResponse]:
+    def post(self, request: ApiRequest) -> Steps[Response | StreamingResponse]:
         """
         Serve a POST request by calling the method of etcd's API that its path names.
+        The generator runs as a task (`kvdb.http.tasks`).
+
+        @raise Problem: there is no such method, or the body could not be read.
         """
         method = method_at(request.path)
         if method is None:
             raise Problem(404, "address not found", more=_NOT_FOUND)
-        done: Deferred[Any] = maybeDeferred(request.read)
-        done.addCallback(self._call, method, request)
-        return done.addErrback(_error_response, self.limit_hits, request.action)
-
-    def _call(self, body: bytes, method: Method, request: ApiRequest) -> Any:
-        service: Any = self.services.get(method.name)
-        if service is None:
-            raise EtcdError(Code.UNIMPLEMENTED, f"unknown method {method.name}")
-        metadata, action = _metadata(request.headers), request.action
-        caller = Caller(
-            metadata,
-            request.address,
-            request.certificate_name,
-            None,
-            action,
-            request.connection,
-        )
-        if action is not None and "token" in metadata:
-            action.credentials = metadata["token"].encode("latin-1")
+        body = yield request.read()
+        call = Call(self.ledger, method, request.action, self.clock.seconds())
         try:
-            requests = [message_of(method.request, one) for one in values_of(body)]
-        except (ValueError, RecursionError) as error:
-            limit = Limit.JSON_OBJECTS if isinstance(error, TooManyValues) else None
-            raise EtcdError(
-                Code.INVALID_ARGUMENT, f"invalid JSON: {error}", limit=limit
-            ) from error
-        if not method.client_streaming:
-            requests = [_single_request(requests, method)]
-            if action is not None and self.actions is not None:
-                self.actions.describe(action, requests[0])
-        if method.client_streaming or method.server_streaming:
-            stream = JsonStream(method, self.clock, self.limit_hits, action)
-            return stream.start(service, requests, caller)
-        response: Deferred[Any] = call_unary(service, requests[0], caller)
-        if action is not None:
-            response.addCallback(self._report, action, method, requests[0])
-        return response.addCallback(self._respond, method)
-
-    def _report(
-        self, response: UnaryResponse, action: Action, method: Method, request: Any
-    ) -> UnaryResponse:
-        if self.actions is not None:
-            self.actions.succeeded(action, method, request, response)
-        return response
+            service: Any = self.services.get(method.name)
+            if service is None:
+                raise EtcdError(Code.UNIMPLEMENTED, f"unknown method {method.name}")
+            caller = _caller_of(request)
+            requests = _requests_of(body, call)
+            if method.client_streaming or method.server_streaming:
+                stream = JsonStream(call, self.clock)
+                return (yield stream.start(service, requests, caller))  # type: ignore[no-any-return]
+            response = service(requests[0], caller)
+            # Unlike a bare wait, a Deferred ends as soon as the client hangs up.
+            response = yield (
+                response.as_deferred() if isinstance(response, Pending) else response
+            )
+            call.note_response(response)
+            return (yield from self._respond(response, call))
+        except Exception:
+            return _error_response(error_of(Failure()), call)
 
     def _respond(
-        self, response: UnaryResponse, method: Method
-    ) -> Response | StreamingResponse | Deferred[Response]:
+        self, response: UnaryResponse, call: Call
+    ) -> Steps[Response | StreamingResponse]:
         if isinstance(response, LongResponse):
-            body = LongBody(self.turns, method, response)
-            return StreamingResponse(_HEADERS, self.clock, body.begin, response.close)
-        message = _as_message(response, method)
-        # Converting a large message in one turn would block the reactor.
-        if message.ByteSize() > WHOLE_JSON_BYTES:
-            return self._respond_in_slices(message)
-        return Response(200, encode(json_of(message)), _HEADERS)
+            long = LongBody(self.turns, call, response)
+            return StreamingResponse(_HEADERS, self.clock, long.begin, long.stop)
+        message, size = _count_sent(response, call)
+        if size <= WHOLE_JSON_BYTES:
+            body = text_of(message)
+        else:
+            # Converting a large message in one turn would block the reactor.
+            parts = []
+            for text in _json_pieces(message):
+                parts.append(text)
+                yield self.turns.turn()
+            body = b"".join(parts)
+        call.end(Code.OK)
+        return Response(200, body, _HEADERS)
 
-    @inlineCallbacks
-    def _respond_in_slices(self, message: Message) -> Steps[Response]:
-        parts = []
-        for text in _json_pieces(message):
-            parts.append(text)
-            yield self.turns.turn()
-        return Response(200, b"".join(parts), _HEADERS)
+
+def _caller_of(request: ApiRequest) -> Caller:
+    metadata, action = _metadata(request.headers), request.action
+    if action is not None and "token" in metadata:
+        action.credentials = metadata["token"].encode("latin-1")
+    return Caller(
+        metadata,
+        request.address,
+        request.certificate_name,
+        None,
+        action,
+        request.connection,
+    )
+
+
+def _requests_of(body: bytes, call: Call) -> list[Any]:
+    """
+    Parse the request messages in `body`, and note them in the record of their `call`.
+
+    @raise EtcdError: `body` is invalid, or has more requests than the method takes.
+    """
+    method = call.method
+    try:
+        requests = [message_of(method.request, one) for one in values_of(body)]
+    except (ValueError, RecursionError) as error:
+        limit = Limit.JSON_OBJECTS if isinstance(error, TooManyValues) else None
+        raise EtcdError(
+            Code.INVALID_ARGUMENT, f"invalid JSON: {error}", limit=limit
+        ) from error
+    if not method.client_streaming:
+        requests = [_single_request(requests, method)]
+    for request in requests:
+        call.note_request(request, request.ByteSize())
+    return requests
 
 
 def _json_pieces(message: Message) -> Iterator[bytes]:
     """Yield the JSON text of a large response in pieces, each of which is quick."""
-    whole = JsonObject()
     if isinstance(message, TxnResponse):
         # One element of `responses` may have any number of records.
-        yield whole.add({"header": json_of(message.header)})
+        yield b'{"header":' + text_of(message.header)
         if message.succeeded:
-            yield whole.add({"succeeded": True})
+            yield b',"succeeded":true'
         for number, operation in enumerate(message.responses):
             [(kind, response)] = operation.ListFields()
             yield b"," if number else b',"responses":['
@@ -277,8 +303,9 @@ def _json_pieces(message: Message) -> Iterator[bytes]:
             yield b"}"
         yield b"]}" if message.responses else b"}"
         return
-    for fields in slices_of(message, JSON_SLICE):
-        yield whole.add(fields)
+    whole = JsonObject()
+    for one in slices_of(message, JSON_SLICE):
+        yield whole.add([one])
     yield whole.end()
 
 
@@ -334,21 +361,20 @@ class JsonObject:
     """
 
     _separator: bytes = b"{"  # stands before the next field
-    _open_array: str = ""  # the field whose elements may continue
+    _open_array: bytes = b""  # the label of the field whose elements may continue
 
-    def add(self, fields: Mapping[str, Any]) -> bytes:
-        """Return the text that adds `fields` to the JSON object."""
+    def add(self, slices: Iterable[Slice]) -> bytes:
+        """Return the text that adds `slices` of a message to the JSON object."""
         parts = []
-        for name, value in fields.items():
-            head = b'"%s":' % name.encode()
-            if not isinstance(value, list):
-                parts += [self._separator, head, encode(value)]
-                self._separator, self._open_array = b",", ""
-            elif name == self._open_array:
-                parts += [b",", encode(value)[1:-1]]
+        for label, text, is_repeated in slices:
+            if not is_repeated:
+                parts += [self._separator, label, text]
+                self._separator, self._open_array = b",", b""
+            elif label == self._open_array:
+                parts += [b",", text]
             else:
-                parts += [self._separator, head, encode(value)[:-1]]
-                self._separator, self._open_array = b"],", name
+                parts += [self._separator, label, b"[", text]
+                self._separator, self._open_array = b"],", label
         return b"".join(parts)
 
     def end(self) -> bytes:
@@ -366,22 +392,20 @@ def _single_request(requests: list[Any], method: Method) -> Any:
     return requests[0] if requests else method.request()
 
 
-def _as_message(response: Message | bytes, method: Method) -> Message:
+def _count_sent(response: Message | bytes, call: Call) -> tuple[Message, int]:
+    """Count `response` as sent, and return it as a message, with its size in bytes."""
     if isinstance(response, bytes):
-        return method.response.FromString(response)
-    return response
+        message, size = call.method.response.FromString(response), len(response)
+    else:
+        message, size = response, response.ByteSize()
+    call.ledger.sent_bytes += size
+    return message, size
 
 
-def _error_response(
-    failure: Failure, limit_hits: LimitHits, action: Action | None
-) -> Any:
-    # The body could not be read.  The HTTP layer reports that in its own format.
-    if failure.check(Problem):
-        return failure
-    error = error_of(failure)
-    limit_hits.hit(error.limit)
-    if action is not None:
-        failed(action, error)
+def _error_response(error: EtcdError, call: Call) -> Response:
+    """End `call` with `error`, and return the HTTP response that reports the error."""
+    call.note_error(error)
+    call.end(error.code)
     # As in etcd 3.5, the text appears under two names, and clients may read either.
     value = {"error": error.text, "message": error.text, "code": error.code}
     return Response(HTTP_STATUSES[error.code], encode(value), _HEADERS)
@@ -393,15 +417,14 @@ class JsonStream:
     A streaming call over the JSON gateway.  It receives the response messages from the
     method's handler, and writes them as JSON to the body of the HTTP response.
 
-    @ivar first: fires with the HTTP response once the service has responded or failed.
+    @ivar first: fires with the HTTP response once the service has responded or failed,
+        and for `KEEP_ALIVE` once the call has ended.
     @ivar _missing_bytes: what remains to be sent of the elements of a long response.
     @ivar _is_before_elements: whether none of those elements has been sent yet.
     """
 
-    _method: Method
+    _call: Call
     _clock: IReactorTime
-    _limit_hits: LimitHits
-    _action: Action | None = None
     first: Deferred[Response | StreamingResponse] = field(init=False)
     _requests: Requests | None = None
     _sink: Sink | None = None
@@ -452,14 +475,14 @@ class JsonStream:
     def send(self, message: Message | bytes) -> None:
         if not self._ended:
             assert not self._missing_bytes, "a response was sent inside a long one"
-            result = json_of(_as_message(message, self._method))
-            self._write(encode({"result": result}) + b"\n")
+            result, _ = _count_sent(message, self._call)
+            self._write(b'{"result":%b}\n' % text_of(result))
 
     @staticmethod
     def encode_elements(kind: type[Message], serialized: bytes) -> bytes:
         # Each result begins with a comma, which `send_piece` removes from the first.
-        arrays = json_of(kind.FromString(serialized)).values()
-        return b"".join(b"," + encode(array)[1:-1] for array in arrays)
+        slices = slices_of(kind.FromString(serialized), JSON_SLICE)
+        return b"".join(b"," + text for _, text, _ in slices)
 
     def begin_long(self, head: Message, name: str, length: int) -> None:
         if not self._ended:
@@ -470,6 +493,7 @@ class JsonStream:
     def send_piece(self, data: bytes) -> None:
         if not self._ended:
             self._missing_bytes -= len(data)
+            self._call.ledger.sent_bytes += len(data)
             if self._is_before_elements:
                 self._is_before_elements, data = False, data[1:]
             self._write(data if self._missing_bytes else data + b"]}}\n")
@@ -477,8 +501,9 @@ class JsonStream:
     def finish(self) -> None:
         if self._ended:
             return
+        self._call.end(Code.OK)
         if not self.first.called:
-            self.first.callback(Response(200, b"", _HEADERS))
+            self.first.callback(Response(200, bytes(self._unsent), _HEADERS))
         self.stop()
         if self._sink is not None:
             self._end_body(self._sink)
@@ -492,9 +517,8 @@ class JsonStream:
     def fail(self, error: EtcdError) -> None:
         if self._ended:
             return
-        self._limit_hits.hit(error.limit)
-        if self._action is not None:
-            failed(self._action, error)
+        self._call.note_error(error)
+        self._call.end(error.code)
         status = HTTP_STATUSES[error.code]
         value = {
             "code": error.code,
@@ -505,7 +529,7 @@ class JsonStream:
         }
         line = encode({"error": value})
         # Once the HTTP status is decided, the error can only be a line of the body.
-        if not self.first.called:
+        if not (self.first.called or self._unsent):
             self.first.callback(Response(status, line, _HEADERS))
         elif not self._missing_bytes:
             self._write(line)
@@ -516,6 +540,8 @@ class JsonStream:
             self._sink.write(line)
             return
         self._unsent += line
+        if self._call.method is KEEP_ALIVE:
+            return  # `MAX_OBJECTS` bounds the requests, and each has one short line
         if not self.first.called:
             self.first.callback(
                 StreamingResponse(_HEADERS, self._clock, self.begin, self.stop)
@@ -538,6 +564,7 @@ class JsonStream:
     def stop(self) -> None:
         if not self._ended:
             self._ended = True
+            self._call.end(Code.CANCELLED)  # unless the service has ended it
             if self._requests is not None:
                 self._requests.stopped()
 
@@ -550,7 +577,7 @@ class LongBody:
     """
 
     _turns: Turns
-    _method: Method
+    _call: Call
     _response: LongResponse
     _sink: Sink | None = None
     _full: bool = False
@@ -574,13 +601,15 @@ class LongBody:
         try:
             piece = next(self._response.pieces, None)
             if piece is not None:
-                fields = json_of(_as_message(piece, self._method))
-                text = self._object.add(fields)
+                message, _ = _count_sent(piece, self._call)
+                text = self._object.add(slices_of(message, JSON_SLICE))
         except Exception:
             log.failure("a long response was aborted")
+            self._call.end(Code.INTERNAL)
             sink.abort()
             return
         if piece is None:
+            self._call.end(Code.OK)
             sink.write(self._object.end())
             sink.finish()
             return
@@ -595,5 +624,6 @@ class LongBody:
         self._turns.wait(self)
 
     def stop(self) -> None:
+        self._call.end(Code.CANCELLED)  # unless the body is complete or has failed
         self._turns.forget(self)
         self._response.close()

@@ -17,11 +17,14 @@ Rules:
 
 from __future__ import annotations
 
+import json
 import re
-from base64 import b64decode, b64encode
+from base64 import b64decode
+from binascii import b2a_base64
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache, partial
-from typing import Any, Final, TypeVar
+from json.encoder import encode_basestring
+from typing import Any, Final, TypeAlias, TypeVar
 
 from attrs import frozen
 from google.protobuf.descriptor import EnumDescriptor, FieldDescriptor
@@ -36,21 +39,31 @@ _URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
 _NUMBER: Final = re.compile(r"-?[0-9]{1,20}")
 _64_BIT_TYPES: Final = {FieldDescriptor.CPPTYPE_INT64, FieldDescriptor.CPPTYPE_UINT64}
 
+Slice: TypeAlias = tuple[bytes, bytes, bool]
+"""
+A part of a message as JSON text: the quoted name of one field with its colon, the
+field's value, and whether the field is repeated.  The value of a repeated field is some
+of its elements, without brackets.
+"""
+
 
 @frozen(slots=True)
 class _Field:
     """
     How one field of a protobuf message is converted from and to JSON.
 
+    @ivar label: the field's name as JSON text, with a colon.
+    @ivar encode: returns the JSON text of the field's value, or of one of its elements.
     @ivar group: the name of the field's `oneof`, if it belongs to one.
     """
 
     name: str
+    label: bytes
     kind: FieldDescriptor
     is_repeated: bool
     group: str | None
     decode: Callable[[Any], Any] | None  # None: a message
-    encode: Callable[[Any], Any]
+    encode: Callable[[Any], bytes]
 
 
 def message_of(kind: type[M], value: object) -> M:
@@ -65,33 +78,61 @@ def message_of(kind: type[M], value: object) -> M:
         raise ValueError(str(error)) from error
 
 
-def json_of(message: Message) -> dict[str, Any]:
-    """Convert a protobuf message into a dictionary that `json` can serialize."""
+def text_of(message: Message) -> bytes:
+    """Serialize a protobuf message as compact JSON in UTF-8."""
     fields = _by_number(message.DESCRIPTOR)
-    found = {}
+    parts = []
     for key, value in message.ListFields():
         field = fields[key.number]
-        encode = field.encode
-        found[field.name] = (
-            [encode(one) for one in value] if field.is_repeated else encode(value)
-        )
+        if field.is_repeated:
+            elements = b",".join(map(field.encode, value))
+            parts.append(b"%b[%b]" % (field.label, elements))
+        else:
+            parts.append(field.label + field.encode(value))
+    return b"{%b}" % b",".join(parts)
+
+
+def json_of(message: Message) -> dict[str, Any]:
+    """Convert a protobuf message into the dictionary that its JSON text stands for."""
+    found: dict[str, Any] = json.loads(text_of(message))
     return found
 
 
-def slices_of(message: Message, most: int) -> Iterator[dict[str, Any]]:
+def slices_of(message: Message, most: int) -> Iterator[Slice]:
     """
-    Convert a protobuf message into a series of dictionaries for `json`.  Each has one
-    field, and at most `most` elements if the field is repeated.
+    Serialize a protobuf message as JSON in slices.  Each has one field, and at most
+    `most` elements if the field is repeated.
     """
     fields = _by_number(message.DESCRIPTOR)
     for key, value in message.ListFields():
         field = fields[key.number]
-        encode = field.encode
         if field.is_repeated:
             for start in range(0, len(value), most):
-                yield {field.name: [encode(one) for one in value[start : start + most]]}
+                elements = map(field.encode, value[start : start + most])
+                yield field.label, b",".join(elements), True
         else:
-            yield {field.name: encode(value)}
+            yield field.label, field.encode(value), False
+
+
+def _record_text(record: Any) -> bytes:
+    """
+    Serialize a `KeyValue` as `text_of` does, in a third of the time.  Lists and watches
+    consist of little else.
+    """
+    key, value, lease = record.key, record.value, record.lease
+    create, mod, version = record.create_revision, record.mod_revision, record.version
+    if not (key and create and mod and version):
+        return text_of(record)  # such as the record of a deletion
+    return (
+        b'{"key":"%b","create_revision":"%d","mod_revision":"%d","version":"%d"%b%b}'
+    ) % (
+        b2a_base64(key, newline=False),
+        create,
+        mod,
+        version,
+        value and b',"value":"%b"' % b2a_base64(value, newline=False),
+        b',"lease":"%d"' % lease if lease else b"",
+    )
 
 
 def _decode(message: Any, value: object, depth: int) -> dict[str, Any]:
@@ -138,6 +179,7 @@ def _fields(message: Any) -> tuple[_Field, ...]:
     return tuple(
         _Field(
             field.name,
+            b'"%b":' % field.name.encode(),
             field,
             field.default_value == [],
             None if field.containing_oneof is None else field.containing_oneof.name,
@@ -162,19 +204,21 @@ def _by_number(message: Any) -> Mapping[int, _Field]:
 
 def _codec(
     field: FieldDescriptor,
-) -> tuple[Callable[[Any], Any] | None, Callable[[Any], Any]]:
+) -> tuple[Callable[[Any], Any] | None, Callable[[Any], bytes]]:
     if field.message_type is not None:
-        return None, json_of
+        is_record = field.message_type.full_name == "mvccpb.KeyValue"
+        return None, _record_text if is_record else text_of
     if field.enum_type is not None:
         return partial(_enum_of, field.enum_type), partial(_name_of, field.enum_type)
     if field.type == FieldDescriptor.TYPE_BYTES:
         return _bytes_of, _base64_of
     if field.type == FieldDescriptor.TYPE_STRING:
-        return partial(_require_type, str, "a string"), str
+        return partial(_require_type, str, "a string"), _string_text
     if field.type == FieldDescriptor.TYPE_BOOL:
-        return partial(_require_type, bool, "true or false"), bool
+        return partial(_require_type, bool, "true or false"), _bool_text
     # protobuf's JSON mapping writes 64-bit integers as strings.
-    return _int_of, str if field.cpp_type in _64_BIT_TYPES else int
+    form = b'"%d"' if field.cpp_type in _64_BIT_TYPES else b"%d"
+    return _int_of, form.__mod__
 
 
 def _require_type(kind: type, name: str, value: object) -> Any:
@@ -205,8 +249,16 @@ def _bytes_of(value: object) -> bytes:
         raise ValueError("must be Base64") from None
 
 
-def _base64_of(value: bytes) -> str:
-    return b64encode(value).decode()
+def _base64_of(value: bytes) -> bytes:
+    return b'"%b"' % b2a_base64(value, newline=False)
+
+
+def _string_text(value: str) -> bytes:
+    return encode_basestring(value).encode()
+
+
+def _bool_text(value: bool) -> bytes:
+    return b"true" if value else b"false"
 
 
 def _enum_of(enum: EnumDescriptor, value: object) -> int:
@@ -219,6 +271,6 @@ def _enum_of(enum: EnumDescriptor, value: object) -> int:
     return _int_of(value)
 
 
-def _name_of(enum: EnumDescriptor, value: int) -> str | int:
+def _name_of(enum: EnumDescriptor, value: int) -> bytes:
     found = enum.values_by_number.get(value)
-    return value if found is None else found.name
+    return b"%d" % value if found is None else _string_text(found.name)

@@ -8,7 +8,7 @@ gRPC: calls of services over the streams of HTTP/2 (grpc/doc/PROTOCOL-HTTP2.md).
 
 Rules:
 
-* Each call ends once, and is counted then, by its method and status.
+* Each call is recorded in the `Ledger`, which the JSON gateway shares.
 * For speed, a unary response is written with one call to its stream, and its header
   blocks are constants.
 * A call says how much of a message is missing (`Stream.expect`), so that the stream can
@@ -18,7 +18,6 @@ Rules:
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final
@@ -31,7 +30,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.activity.action import Action, Result
-from kvdb.etcd.actions import CallActions, failed, operation_of
+from kvdb.etcd.actions import operation_of
 from kvdb.etcd.calls import (
     UNREAD_SECONDS,
     Caller,
@@ -59,9 +58,10 @@ from kvdb.etcd.transports.framing import (
     frame,
     timeout_of,
 )
+from kvdb.etcd.transports.ledger import UNKNOWN_METHOD, Call, Ledger
+from kvdb.former_names import keep_former_names
 from kvdb.http.turns import Turns
 from kvdb.http2.stream import CANCEL, INTERNAL_ERROR, Headers, Stream, StreamHandler
-from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.pools import PoolUse
 
@@ -72,15 +72,6 @@ DEADLINE_POLL_SECONDS: Final = 0.1
 Seconds between checks of the calls' deadlines.  The check can be coarse, because
 clients end calls at their deadlines themselves.
 """
-
-UNKNOWN_METHOD: Final = "unknown"
-"""The method name under which metrics count calls of methods that do not exist."""
-
-WAITING_METHODS: Final = frozenset(
-    {"v3lockpb.Lock/Lock", "v3electionpb.Election/Campaign"}
-)
-"""Unary methods that wait for other clients.  Their durations are not reported, because
-etcd's alert on slow requests covers every unary method."""
 
 WHOLE_BYTES: Final = 1 << 20
 """
@@ -147,11 +138,10 @@ class Metadata(Mapping[str, str]):
 
 @frozen(slots=True, eq=False)
 class _Service:
-    """A gRPC method, with its handler and the histogram of its calls' durations."""
+    """A gRPC method, with its handler."""
 
     method: Method
     call: Any
-    durations: Histogram = field(factory=Histogram)
 
 
 class GrpcService:
@@ -159,16 +149,12 @@ class GrpcService:
     Serves gRPC calls on HTTP/2 streams.  The HTTP/2 server calls `begin` for each new
     call.
 
-    @ivar counts: the number of calls that have ended, by method and status.
-    @ivar started: the number of calls that have started, by method.
-    @ivar received_bytes, sent_bytes: the total sizes of request and response messages.
     @param turns: shares the event loop's time between the calls that send long
         responses.
-    @param limit_hits: counts the calls that a limit ends; by default, a new counter.
+    @ivar ledger: counts and reports the calls; by default, a new one.
     @param max_message_bytes: the longest accepted message, after decompression.
     @param certificates_are_optional: see `Guard`.  An optional certificate does
         not log in a call from a web page, for which a browser presents it by itself.
-    @ivar actions: reports calls to the audit log and `top`; None to report none.
     @ivar turns_away: returns whether the refusal of a call drains its connection,
         because another member would serve the client better.
     """
@@ -178,28 +164,23 @@ class GrpcService:
         services: Services,
         clock: IReactorTime,
         turns: Turns,
-        limit_hits: LimitHits | None = None,
+        ledger: Ledger | None = None,
         max_message_bytes: int = MAX_MESSAGE_BYTES,
         *,
         certificates_are_optional: bool = False,
-        actions: CallActions | None = None,
         turns_away: Callable[[], bool] = lambda: False,
     ) -> None:
-        self.actions = actions
         self.turns_away = turns_away
         self._max_message_bytes = max_message_bytes
         self._certificates_are_optional = certificates_are_optional
-        self.limit_hits = limit_hits or LimitHits(clock)
+        self.ledger = ledger or Ledger(clock, LimitHits(clock))
         self.clock = clock
         self.turns = turns
-        self.counts: Counter[tuple[str, Code]] = Counter()
         self._services = {
             b"/" + name.encode(): _Service(METHODS[name], call)
             for name, call in services.items()
             if name in METHODS  # the others are served only as JSON
         }
-        self.started: Counter[str] = Counter()
-        self.received_bytes = self.sent_bytes = 0
         self._held_bytes = 0
         self._timed_calls: dict[_Call, None] = {}
         self._expiring: IDelayedCall | None = None
@@ -222,17 +203,16 @@ class GrpcService:
             return _ENDED
         service = self._services.get(head[b":path"])
         name = UNKNOWN_METHOD if service is None else service.method.name
-        self.started[name] += 1
         is_ignored = self._certificates_are_optional and b"origin" in head
         user = None if is_ignored else stream.certificate_name
-        action = None
+        action, actions = None, self.ledger.actions
         # A stream may last until someone begins to observe.
-        if self.actions is not None and (
-            self.actions.activity.is_observed
+        if actions is not None and (
+            actions.activity.is_observed
             or (service is not None and service.method.client_streaming)
         ):
             action = Action(
-                self.actions.activity.finished,
+                actions.activity.finished,
                 "grpc",
                 operation_of(name),
                 stream.address,
@@ -251,20 +231,19 @@ class GrpcService:
             deadline = None if timeout is None else now + timeout_of(timeout)
         except EtcdError as error:
             stream.end([*_HEADERS, *_status_trailers(error.code, error.text)])
-            self.counts[name, error.code] += 1
-            if action is not None:
-                failed(action, error)
+            self.ledger.refuse(name, error, action)
             return _ENDED
         caller = Caller(
             Metadata(head), stream.address, user, deadline, action, stream.connection
         )
         reader = MessageReader(encoding, self._max_message_bytes)
         method = service.method
+        call = Call(self.ledger, method, action, now)
         if method.client_streaming or method.server_streaming:
-            streaming = StreamingCall(self, stream, service, caller, reader, now)
+            streaming = StreamingCall(self, stream, service, caller, reader, call)
             streaming.begin()
             return streaming
-        return UnaryCall(self, stream, service, caller, reader, now)
+        return UnaryCall(self, stream, service, caller, reader, call)
 
     def pool_use(self) -> PoolUse:
         """Return the bytes of large responses that are unread, and their limit."""
@@ -286,15 +265,6 @@ class GrpcService:
         starts = range(0, length, RESPONSE_PIECE_BYTES)
         pieces = (body[start : start + RESPONSE_PIECE_BYTES] for start in starts)
         return LongResponse(length, pieces, release)
-
-    def durations(self) -> Iterator[tuple[str, Histogram]]:
-        """
-        Yield the name and the histogram of durations of each unary method that has been
-        called, except for the `WAITING_METHODS`.
-        """
-        for service in self._services.values():
-            if service.durations.total and service.method.name not in WAITING_METHODS:
-                yield service.method.name, service.durations
 
     def add_timed(self, call: _Call) -> None:
         """
@@ -342,7 +312,7 @@ class _Call:
     """
     The base class of unary and streaming gRPC calls: parses requests, ends the call.
 
-    @ivar _started_at: when the call started, in seconds of the clock.
+    @ivar _record: the call's record in the ledger.
     """
 
     _grpc: GrpcService
@@ -350,11 +320,10 @@ class _Call:
     _service: _Service
     _caller: Caller
     _reader: MessageReader
-    _started_at: float
+    _record: Call
     _ended: bool = field(default=False, init=False)
     _responded: bool = field(default=False, init=False)
     _partial_message: object = field(default=_NONE_EXPECTED, init=False)
-    _request: Any = field(default=None, init=False)  # kept only for the action
 
     def _next_request(self) -> Any:
         """Parse the call's next request; return None if it has not fully arrived."""
@@ -375,23 +344,22 @@ class _Call:
         return self._parse(data)
 
     def _parse(self, data: bytes) -> Any:
-        self._grpc.received_bytes += len(data)
         try:
             request = self._service.method.request.FromString(data)
         except DecodeError:
             name = self._service.method.request.DESCRIPTOR.full_name
             raise EtcdError(Code.INTERNAL, f"the message is no {name}") from None
-        action = self._caller.action
-        if action is not None:
-            self._describe(action, request, len(data))
+        if self._caller.action is not None:
+            self._note_size(self._caller.action, len(data))
+        self._record.note_request(request, len(data))
         return request
 
-    def _describe(self, action: Action, request: Any, size: int) -> None:
-        actions = self._grpc.actions
+    def _note_size(self, action: Action, size: int) -> None:
+        """Report the `size` of a request, which on a stream is an action of its own."""
+        actions = self._grpc.ledger.actions
         assert actions is not None, "an action without an observer"
         if not self._service.method.client_streaming:
-            self._request, action.size = request, size
-            actions.describe(action, request)
+            action.size = size
         elif actions.activity.is_observed:
             part = action.part(())
             part.size = size
@@ -411,9 +379,7 @@ class _Call:
                 # GOAWAY comes first, so that a retry does not use this connection.
                 self._stream.drain()
             self._send_error(error)
-            self._grpc.limit_hits.hit(error.limit)
-            if self._caller.action is not None:
-                failed(self._caller.action, error, self._responded)
+            self._record.note_error(error, self._responded)
             self._end(error.code)
 
     def _send_error(self, error: EtcdError) -> None:
@@ -423,7 +389,7 @@ class _Call:
 
     def _end(self, code: Code) -> None:
         self._ended = True
-        self._grpc.counts[self._service.method.name, code] += 1
+        self._record.end(code)
         if self._caller.deadline is not None:
             self._grpc.forget_timed(self)
 
@@ -521,10 +487,8 @@ class UnaryCall(_Call):
 
     def _send(self, response: UnaryResponse) -> None:
         self._waiting = None
-        action = self._caller.action
-        if action is not None and self._grpc.actions is not None:
-            method = self._service.method
-            self._grpc.actions.succeeded(action, method, self._request, response)
+        if self._caller.action is not None:
+            self._record.note_response(response)
         if isinstance(response, LongResponse):
             self._respond_long(response)
         elif not self._ended:
@@ -548,7 +512,7 @@ class UnaryCall(_Call):
                     self.fail(too_much_unsent())
                     return
             self._responded = True
-            self._grpc.sent_bytes += size
+            self._grpc.ledger.sent_bytes += size
             stream.respond_whole(_HEADERS, frame(body), _OK_TRAILERS)
             self._end(Code.OK)
 
@@ -556,11 +520,6 @@ class UnaryCall(_Call):
         self._waiting = None
         if not self._ended:
             self.fail(error_of(failure))
-
-    def _end(self, code: Code) -> None:
-        # Calling `super()` would cost as much CPU time as the rest of this method.
-        _Call._end(self, code)
-        self._service.durations.observe(self._grpc.clock.seconds() - self._started_at)
 
     def is_late(self, now: float) -> bool:
         return _Call.is_late(self, now) or self._is_unread(now)
@@ -572,7 +531,7 @@ class UnaryCall(_Call):
     def cancel(self, error: EtcdError) -> None:
         if self._long_response is not None:
             if self._is_unread(self._grpc.clock.seconds()):
-                self._grpc.limit_hits.hit(Limit.UNREAD_TIME)
+                self._grpc.ledger.limit_hits.hit(Limit.UNREAD_TIME)
             # The message's length has been announced, so a status cannot follow until
             # all of it is sent.  Only a reset can end the stream now.
             self._abort(CANCEL, error.code)
@@ -617,7 +576,7 @@ class UnaryCall(_Call):
             self._close_long()
             return
         self._unsent_bytes -= len(piece)
-        self._grpc.sent_bytes += len(piece)
+        self._grpc.ledger.sent_bytes += len(piece)
         self._stream.send(piece)
         self._grpc.turns.wait(self)
 
@@ -750,8 +709,8 @@ class StreamingCall(_Call):
         if not self._responded:
             self._responded = True
             self._stream.respond(_HEADERS)
-        self._grpc.sent_bytes += message_bytes
-        if self._caller.action is not None and self._request is not None:
+        self._grpc.ledger.sent_bytes += message_bytes
+        if self._caller.action is not None and self._record.request is not None:
             self._caller.action.size += message_bytes
         self._stream.send(data)
         self._pause_if_full()
@@ -786,3 +745,6 @@ class StreamingCall(_Call):
 
     def cancel(self, error: EtcdError) -> None:
         self.fail(error)
+
+
+keep_former_names(__name__)

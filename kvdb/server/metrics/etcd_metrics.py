@@ -13,6 +13,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from kvdb.etcd.backend import shown_id
+from kvdb.etcd.calls import ROTATE_KEY
 from kvdb.etcd.messages import METHODS
 from kvdb.peer.peers import PeerStatus
 from kvdb.server.metrics.table import COUNTER, GAUGE, HISTOGRAM, METRICS, Row, Scrape
@@ -34,7 +35,7 @@ def _per_peer(read: Callable[[PeerStatus], Any]) -> Callable[[Scrape], Any]:
 
 
 def _grpc_labels(name: str) -> tuple[str, ...]:
-    method = METHODS.get(name)
+    method = ROTATE_KEY if name == ROTATE_KEY.name else METHODS.get(name)
     if method is None:
         return (name,) * 3
     kind = _TYPES[method.server_streaming + 2 * method.client_streaming]
@@ -52,7 +53,37 @@ def _handled(s: Scrape) -> dict[tuple[str, ...], int]:
     return zeros | {(*_grpc_labels(name), code.go_name): n for (name, code), n in ended}
 
 
+def _server_id(s: Scrape) -> dict[str, int]:
+    member = s.node.position().member_id
+    return {f"{shown_id(member, s.node.store.id_rotation):x}": 1}
+
+
+def _reads(s: Scrape) -> int:
+    """Count the requests that have read keys, in etcd's API and in the HTTP API."""
+    calls = s.calls.started
+    ranges = calls["etcdserverpb.KV/Range"] + calls["etcdserverpb.KV/RangeStream"]
+    return ranges + sum(
+        count
+        for (route, method, _), count in s.site.counted()
+        if route in ("key", "list") and method in ("GET", "HEAD")
+    )
+
+
+def _transactions(s: Scrape) -> int:
+    """Count the requests for transactions, in etcd's API and in the HTTP API."""
+    own = sum(count for (route, _, _), count in s.site.counted() if route == "txn")
+    return own + s.calls.started["etcdserverpb.KV/Txn"]
+
+
 ETCD_METRICS: Final = (
+    Row(
+        "etcd_server_id",
+        GAUGE,
+        _server_id,
+        "Always 1; the label server_id has this member's id in etcd's API.",
+        ["server_id"],
+    ),
+    _renamed_row("server_is_learner"),
     _renamed_row("server_has_leader"),
     _renamed_row("server_is_leader"),
     _renamed_row("server_leader_changes_seen"),
@@ -69,6 +100,40 @@ ETCD_METRICS: Final = (
     _renamed_row("store_size_bytes", "mvcc_db_total_size_in_bytes"),
     _renamed_row("store_size_bytes", "mvcc_db_total_size_in_use_in_bytes"),
     _renamed_row("store_keys", "debugging_mvcc_keys_total"),
+    _renamed_row("store_revision", "debugging_mvcc_current_revision"),
+    _renamed_row("store_compacted_revision", "debugging_mvcc_compact_revision"),
+    Row(
+        "etcd_mvcc_put",
+        COUNTER,
+        lambda s: s.node.store.count_changes()[0],
+        "Number of puts that this member has applied, also within transactions.",
+    ),
+    Row(
+        "etcd_mvcc_delete",
+        COUNTER,
+        lambda s: s.node.store.count_changes()[1],
+        "Number of keys that this member has deleted from its store.",
+    ),
+    Row(
+        "etcd_mvcc_range",
+        COUNTER,
+        _reads,
+        "Number of requests to this member that read a key or a range.",
+    ),
+    Row(
+        "etcd_mvcc_txn",
+        COUNTER,
+        _transactions,
+        "Number of requests to this member for a transaction.",
+    ),
+    _renamed_row("watches", "debugging_mvcc_watcher_total"),
+    Row(
+        "etcd_debugging_mvcc_slow_watcher_total",
+        GAUGE,
+        lambda s: sum(1 for _ in s.node.watches.slow()),
+        "Number of watches that are catching up, or wait for their clients to read.",
+    ),
+    _renamed_row("watch_events", "debugging_mvcc_events"),
     # etcd has no gauge of leases: dashboards subtract one of these from the other.
     Row(
         "etcd_debugging_lease_granted",
@@ -114,13 +179,13 @@ ETCD_METRICS: Final = (
         "etcd_network_client_grpc_received_bytes",
         COUNTER,
         lambda s: s.calls.received_bytes,
-        "Bytes of messages received from gRPC clients.",
+        "Bytes of messages received from clients of etcd's API.",
     ),
     Row(
         "etcd_network_client_grpc_sent_bytes",
         COUNTER,
         lambda s: s.calls.sent_bytes,
-        "Bytes of messages sent to gRPC clients.",
+        "Bytes of messages sent to clients of etcd's API.",
     ),
     Row(
         "grpc_server_started",
@@ -128,14 +193,14 @@ ETCD_METRICS: Final = (
         lambda s: {
             _grpc_labels(name): count for name, count in s.calls.started.items()
         },
-        "Number of gRPC calls that have begun.",
+        "Number of calls that have begun, over gRPC or as JSON.",
         _GRPC,
     ),
     evolve(
         _OWN["grpc_calls"],
         name="grpc_server_handled",
         read=_handled,
-        help="Number of completed gRPC calls.",
+        help="Number of completed calls, over gRPC or as JSON.",
         labels=(*_GRPC, "grpc_code"),
     ),
     evolve(

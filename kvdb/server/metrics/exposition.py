@@ -88,7 +88,7 @@ class Metrics(Collector):
             peers=self.peers,
             links={n: one for n, one in self.peers.status().items() if one.is_member},
             site=self._site,
-            calls=self._site.calls,
+            calls=self._site.calls.ledger,
             space=fullest[1] if fullest else None,
             expiries=self.expiries(),
             dropped_log_lines=self.log_queue.dropped if self.log_queue else 0,

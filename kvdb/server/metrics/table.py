@@ -21,8 +21,9 @@ from typing import Any, Final
 from attrs import frozen
 
 from kvdb.common.version import __version__
+from kvdb.etcd.transports.ledger import Ledger
 from kvdb.health import Condition
-from kvdb.http.site import Calls, Site
+from kvdb.http.site import Site
 from kvdb.node.backup.progress import BackupProgress
 from kvdb.node.node import Node
 from kvdb.node.pump import Pump
@@ -48,7 +49,7 @@ class Scrape:
     peers: Peers
     links: Mapping[int, PeerStatus]
     site: Site
-    calls: Calls
+    calls: Ledger
     space: Space | None
     expiries: Iterable[tuple[str, float]]
     dropped_log_lines: int
@@ -476,14 +477,15 @@ METRICS: Final = (
         "kvdb_grpc_calls",
         COUNTER,
         lambda s: s.calls.counts,
-        "Number of completed gRPC calls, by method and numeric status code.",
+        "Number of completed calls of etcd's API, over gRPC or as JSON, by method and"
+        " numeric status code.",
         ["method", "code"],
     ),
     Row(
         "kvdb_grpc_call_duration_seconds",
         HISTOGRAM,
         lambda s: dict(s.calls.durations()),
-        "Seconds to respond to unary gRPC calls, except Lock and Campaign.",
+        "Seconds to respond to unary calls of etcd's API, except Lock and Campaign.",
         ["method"],
     ),
 )

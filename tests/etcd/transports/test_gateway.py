@@ -36,6 +36,7 @@ from kvdb.etcd.transports.json_codec import json_of
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response
 from kvdb.http.streaming import StreamingResponse
+from kvdb.http.tasks import start
 from kvdb.http.turns import Turns
 from tests.etcd.streams import Noted
 from tests.support.local_database import Server
@@ -107,7 +108,7 @@ class Client:
         headers = {"authorization": "token"}
         read = lambda: succeed(body.encode())  # noqa: E731
         request = ApiRequest(b"POST", path.encode(), {}, headers, read, "192.0.2.1")
-        return self.gateway.post(request)
+        return start(self.gateway.post(request))
 
     def ask(self, path: str, body: str = "") -> tuple[int, str]:
         """The status and the body of a response that is complete."""
@@ -235,8 +236,9 @@ def test_invalid_requests(client: Client, body: str) -> None:
 def test_missing_addresses(client: Client) -> None:
     assert client.ask("/v3/auth/status")[0] == 501
     for path in ("/v3/", "/v3/nothing", "/v3/kv/range/", "/v3beta/v3/kv/range"):
-        with pytest.raises(Problem):
-            client.post(path)
+        failures: list[Any] = []
+        client.post(path).addErrback(failures.append)
+        assert [one.type for one in failures] == [Problem]
 
 
 def test_a_stream(client: Client) -> None:
@@ -273,8 +275,8 @@ def test_streams_that_fail(client: Client) -> None:
     }
     assert (found[0].status, json.loads(found[0].body)) == (503, {"error": error})
     assert client.streams[0].seen[-1] == "stopped"
-    found = client.open("/v3/lease/keepalive")
-    client.streams[1].responses.send(LeaseKeepAliveResponse())
+    found = client.open("/v3/watch")
+    client.streams[1].responses.send(WatchResponse())
     client.streams[1].responses.fail(errors.no_leader())
     sink: Any = MemorySink()
     found[0].begin(sink)
@@ -282,6 +284,21 @@ def test_streams_that_fail(client: Client) -> None:
     assert json.loads(first) == {"result": {}}
     assert json.loads(last) == {"error": error}
     assert sink.finished
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_renewals_get_one_complete_response(client: Client, fails: bool) -> None:
+    found: list[Any] = client.open("/v3/lease/keepalive", '{"ID":1}{"ID":2}')
+    responses = client.streams[0].responses
+    responses.send(LeaseKeepAliveResponse(ID=1, TTL=5))
+    assert not found
+    if fails:
+        responses.fail(errors.no_leader())
+    else:
+        responses.finish()
+    first, *rest = map(json.loads, found[0].body.splitlines())
+    assert (found[0].status, first) == (200, {"result": {"ID": "1", "TTL": "5"}})
+    assert [one["error"]["code"] for one in rest] == ([14] if fails else [])
 
 
 def test_a_stream_whose_client_is_gone(client: Client) -> None:

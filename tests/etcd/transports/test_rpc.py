@@ -59,7 +59,7 @@ def test_a_unary_call(server: Server) -> None:
     assert caller.metadata["token"] == "abc"
     assert caller.metadata.get("hasleader") is None
     assert (caller.address, caller.deadline) == ("192.0.2.1", 2)
-    assert server.grpc.counts == {(PUT, 0): 1}
+    assert server.grpc.ledger.counts == {(PUT, 0): 1}
 
 
 def test_a_serialized_response(server: Server) -> None:
@@ -98,7 +98,7 @@ def test_errors_are_one_block(
         [block] = made.stream.frames
         assert (made.stream.status, made.stream.text) == (code, text)
         assert block[b":status"] == b"200"
-    assert server.grpc.counts == {(PUT, code): 2}
+    assert server.grpc.ledger.counts == {(PUT, code): 2}
 
 
 def test_refused_requests(server: Server) -> None:
@@ -150,7 +150,7 @@ def test_a_client_that_cancels(server: Server) -> None:
     made = server.call(PUT).say(PutRequest())
     made.handler.gone()
     assert given == [server.answer]
-    assert server.grpc.counts == {(PUT, Code.CANCELLED): 1}
+    assert server.grpc.ledger.counts == {(PUT, Code.CANCELLED): 1}
 
 
 def test_deadlines(server: Server) -> None:
@@ -227,7 +227,7 @@ def test_a_long_response_that_is_cancelled(server: Server) -> None:
     assert not closed
     made.handler.gone()
     assert closed == [True]
-    assert server.grpc.counts == {(RANGE, Code.CANCELLED): 1}
+    assert server.grpc.ledger.counts == {(RANGE, Code.CANCELLED): 1}
 
 
 def test_a_bidirectional_stream(server: Server) -> None:
@@ -292,7 +292,7 @@ def test_a_long_response_whose_client_reads_nothing(server: Server) -> None:
     server.clock.pump([1] * 15)
     assert closed == [True]
     assert made.stream.frames[-1] == CANCEL
-    assert server.grpc.counts == {(RANGE, Code.DEADLINE_EXCEEDED): 1}
+    assert server.grpc.ledger.counts == {(RANGE, Code.DEADLINE_EXCEEDED): 1}
     assert not server.clock.getDelayedCalls()
 
 
@@ -340,10 +340,10 @@ def test_waits_for_locks_and_elections_have_no_durations() -> None:
         made = call(grpc.begin, name)
         clock.advance(1)
         assert made.say(PutRequest()).stream.status == 0
-    assert list(dict(grpc.durations())) == [PUT]
+    assert list(dict(grpc.ledger.durations())) == [PUT]
 
 
 def test_a_limit_that_ends_a_call_is_counted(server: Server) -> None:
     server.answer = Unavailable("too many writes", limit=Limit.WAITING_WRITES)
     server.call(PUT).say(PutRequest())
-    assert server.grpc.limit_hits.counts == {Limit.WAITING_WRITES: 1}
+    assert server.grpc.ledger.limit_hits.counts == {Limit.WAITING_WRITES: 1}
