@@ -48,7 +48,7 @@ from kvdb.rest.authorization import (
     credentials_in,
 )
 from kvdb.rest.context import Context
-from kvdb.rest.endpoints import KEY_ROUTE, PROBES, Endpoint
+from kvdb.rest.endpoints import ETCD_ROUTE, KEY_ROUTE, PROBES, Endpoint
 from kvdb.rest.handlers import leases
 from kvdb.rest.handlers.forwarded_renewal import renew_at_leader
 from kvdb.rest.handlers.probes import is_etcd_probe
@@ -58,6 +58,11 @@ from kvdb.rest.routes import allow, methods_of
 _JAVA_ACCEPTS: Final = "text/html, image/gif, image/jpeg,"
 """The start of the default `Accept` header of Java's `HttpURLConnection`.  That client
 asks for HTML but is no browser, so it must not be redirected to the dashboard."""
+
+_UNCOMPRESSED_ROUTES: Final = frozenset({KEY_ROUTE, ETCD_ROUTE})
+"""The routes whose responses are never compressed.  A value is sent as it is stored.
+etcd does not compress its JSON either, and gzip takes longer for Base64
+than all other work on a list, although most HTTP libraries accept it by default."""
 
 
 class Dispatcher:
@@ -106,7 +111,8 @@ class Dispatcher:
 
         @param endpoint: None if the request addresses no endpoint.
         @param transport: knows the server's address and the client's certificate.
-        @param may_last: false if the body has arrived, and the response is no stream.
+        @param may_last: false if the body has arrived, and the response needs no
+            further check of access while it is sent.
         """
         context, guard, headers = self.context, self.guard, request.headers
         response: Any = None
@@ -155,7 +161,7 @@ class Dispatcher:
             request.read = bytes  # ends the reference cycle that `_follow_rules` makes
         if request.action is not None:
             actions.finish(request.action, response)
-        if endpoint is not None and endpoint.label != KEY_ROUTE:
+        if endpoint is not None and endpoint.label not in _UNCOMPRESSED_ROUTES:
             response = yield from self._compressed(request, response)
         return response  # type: ignore[no-any-return]
 

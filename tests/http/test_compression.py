@@ -65,10 +65,11 @@ def test_long_responses_are_compressed(path: str) -> None:
     assert head.headers["content-length"] == str(len(packed.body))
 
 
-def test_calls_of_etcds_api_are_compressed() -> None:
+def test_calls_of_etcds_api_are_not_compressed() -> None:
     body = json.dumps({"key": "Lw==", "range_end": "MA=="}).encode()
     reply = filled().ask("POST", "/v3/kv/range", body, Accept_Encoding="gzip")
-    assert json.loads(gzip.decompress(reply.body))["count"] == "101"
+    assert "content-encoding" not in reply.headers
+    assert json.loads(reply.body)["count"] == "101"
 
 
 @pytest.mark.parametrize("path", ["/long", "/_/kv/long", "/_/status", "/_/none"])
