@@ -661,18 +661,21 @@ class Store(StoreReads):
             self._history.compact(revision)
         return Outcome(OutcomeStatus.DONE, revision)
 
-    def compact_slice(self, max_events: int) -> bool:
+    def compact_slice(
+        self, max_events: int, is_over: Callable[[], bool] | None = None
+    ) -> bool:
         """
         Delete about `max_events` already compacted put and delete events from the
         storage engine, to reclaim their space.  The events of one engine record are
         deleted together.  Reads are not affected.
 
+        @param is_over: whether to stop early; by default the `time_limit` decides.
         @return: whether compacted events remain to be deleted.
         """
         history = self._history
         if history.is_swept:
             return False
-        history.sweep(self._batch, max_events, is_over=self.time_limit())
+        history.sweep(self._batch, max_events, is_over=is_over or self.time_limit())
         self._write_batch(self.applied_index, self.applied_term)
         return not history.is_swept
 

@@ -54,7 +54,7 @@ The limit on the bytes of records in one range response. gRPC announces a messag
 length in four bytes, and the header needs some space too.
 """
 
-SWEPT_SECONDS: Final = 0.05
+SWEPT_SECONDS: Final = 0.01
 """
 Seconds between checks whether a `physical` compaction has deleted the old history.
 """

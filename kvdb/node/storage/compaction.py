@@ -12,9 +12,11 @@ continuous backup has not stored yet, up to a bound, because it may have to ship
 the next leader.
 
 History is cut by a command that the leader proposes, so that every member forgets the
-same revisions; the space is freed in slices.  Clients can propose it too; if
-`history_revisions` is 0, only they do.  `kvdb.node.storage.garbage` decides when the
-engine is asked to give that space back to the file system.
+same revisions.  Clients can propose it too; if `history_revisions` is 0, only they do.
+Each member then deletes ("sweeps") that history in slices: whenever it is free
+(`kvdb.node.storage.free_time`), and otherwise at each tick and with each write.
+`kvdb.node.storage.garbage` decides when the engine is asked to give that space back to
+the file system.
 
 The leader also cuts the oldest history when the disks have no space for it
 (`kvdb.node.storage.history_space`).  On a full disk the log keeps no tail, and the
@@ -35,17 +37,23 @@ from kvdb.former_names import keep_former_names
 from kvdb.node.health.disk_health import TREND_TICKS
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NO_HISTORY
+from kvdb.node.storage.free_time import FreeTime
 from kvdb.node.storage.garbage import Garbage
 from kvdb.node.storage.history_age import HistoryAge
 from kvdb.node.storage.history_space import HistorySpace
 from kvdb.store.commands import Compact, Outcome
-from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
+from kvdb.store.engine.base import SLOW_BACKLOG, EngineDamaged, EngineUnreadable
 
 log = Logger(namespace="kvdb.node")
 
 SLICE_EVENTS: Final = 500
-"""How many changes of keys are deleted from the store's history at each tick of the
-member's timer, after a compaction has made them obsolete."""
+"""How many changes of keys are deleted from the store's history in one slice, after a
+compaction has made them obsolete.  A member without free time does one slice at each
+tick of its timer."""
+
+ENOUGH_FREE_SLICES: Final = 20
+"""How many of the short slices in a member's free time replace the slice of one tick,
+which would delay a request for longer."""
 
 URGENT_SLICE_EVENTS: Final = 5000
 """How many obsolete changes of keys are deleted from the store's history at each tick
@@ -104,10 +112,16 @@ class Compaction(PumpObserver):
     _garbage: Garbage = field(init=False)
     _age: HistoryAge = field(init=False)
     _last_reclaim_state: tuple[bool, int] = (False, 0)
+    _free_time: FreeTime = field(init=False)
+    _free_slices: int = field(default=0, init=False)  # since the last tick
 
     def __attrs_post_init__(self) -> None:
         self._garbage = Garbage(self.pump.store)
         self._age = HistoryAge(self.pump.settings.history_seconds)
+        self._free_time = FreeTime(self.pump, self._sweep_while_free)
+
+    def halted(self, why: str) -> None:
+        self._free_time.stop()
 
     def applied(self, entries: int, commands: int) -> None:
         self._entries_since_flush += entries
@@ -116,18 +130,39 @@ class Compaction(PumpObserver):
         if commands:
             store = self.pump.store
             changes = commands + min(store.take_joined(), SLICE_EVENTS)
-            self._sweep(changes + changes // SWEEP_AHEAD)
+            if self._sweep(changes + changes // SWEEP_AHEAD):
+                self._free_time.wake()
 
-    def _sweep(self, events: int) -> None:
+    def _sweep(self, events: int, is_over: Callable[[], bool] | None = None) -> bool:
         """
         Delete from the store about `events` past changes of keys that a compaction has
-        made obsolete.
+        made obsolete, and return whether more can be deleted at once.
+
+        @param is_over: whether to stop early; by default the store's time limit.
         """
         store = self.pump.store
         # Reading a corrupt block here would stop a member that can still vote.
         if not store.engine.damage.reason:
             with suppress(EngineUnreadable):  # a later slice reads the same again
-                store.compact_slice(events)
+                return store.compact_slice(events, is_over)
+        return False
+
+    def _sweep_while_free(self, is_over: Callable[[], bool]) -> bool:
+        """Sweep one slice in the member's free time; return whether to continue."""
+        # Deletions are writes to the engine.  They must not be the reason why clients'
+        # writes are slowed down, or why a flush begins that finds no space.
+        if self.space.is_short or self.pump.store.engine.backlog >= SLOW_BACKLOG // 2:
+            return False
+        self._free_slices += 1
+        return self._sweep(SLICE_EVENTS, is_over)
+
+    def _sweep_at_tick(self) -> None:
+        """Sweep one slice, unless the member's free time has done as much."""
+        slices, self._free_slices = self._free_slices, 0
+        if self.space.is_short:
+            self._sweep(URGENT_SLICE_EVENTS)
+        elif slices < ENOUGH_FREE_SLICES and self._sweep(SLICE_EVENTS):
+            self._free_time.wake()
 
     def _is_flush_due(self) -> bool:
         """
@@ -261,7 +296,7 @@ class Compaction(PumpObserver):
         if self._flushing:
             self._cut_log()
         self._keep_log_bounded()
-        self._sweep(URGENT_SLICE_EVENTS if self.space.is_short else SLICE_EVENTS)
+        self._sweep_at_tick()
         self.pump.store.continue_count()
         # The engine has recorded such an error, and the next tick tries again.
         with suppress(EngineUnreadable, EngineDamaged):

@@ -1,0 +1,62 @@
+"""A member sweeps compacted history in its free time, and yields to writes."""
+
+import pytest
+
+from kvdb.node.storage import compaction
+from kvdb.store.commands import Compact, Put
+from kvdb.store.engine.base import SLOW_BACKLOG
+from kvdb.store.store import Store
+from tests.node.cluster import Cluster
+
+CHANGES = 60
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    """A member with a history that one change in each tick would sweep in 6 s."""
+    monkeypatch.setattr(compaction, "SLICE_EVENTS", 1)
+    cluster = Cluster(1)
+    for _ in range(CHANGES):
+        cluster.put(cluster.leader(), b"k", b"")
+    return cluster
+
+
+def compact(cluster):
+    node = cluster.leader()
+    cluster.result(node.write(Compact(node.store.revision)))
+    return node
+
+
+def test_a_quiet_member_does_not_wait_for_ticks(cluster):
+    node = compact(cluster)
+    cluster.run(0.05)
+    assert node.store.is_swept
+
+
+def test_a_write_pauses_the_work(cluster, monkeypatch):
+    node, sweep, writes, in_flight = cluster.leader(), Store.compact_slice, [], []
+
+    def slice_with_a_write(store, events, is_over=None):
+        if is_over is not None:
+            in_flight.append(any(not one.called for one in writes))
+            writes.append(node.write(Put(b"other", b"")))
+        return sweep(store, events, is_over)
+
+    monkeypatch.setattr(Store, "compact_slice", slice_with_a_write)
+    compact(cluster)
+    cluster.until(lambda: node.store.is_swept, seconds=2)
+    assert len(in_flight) > 5 and not any(in_flight)
+
+
+def test_an_engine_that_is_behind_gets_only_the_slices_of_ticks(cluster):
+    cluster.leader().store.engine.backlog = SLOW_BACKLOG // 2
+    node = compact(cluster)
+    cluster.run(1)
+    assert 5 < node.store.swept_revision < CHANGES // 2
+
+
+def test_a_member_that_has_halted_sweeps_no_more(cluster):
+    node = compact(cluster)
+    node.pump.halt("a test")
+    cluster.run(1)
+    assert not node.store.is_swept
