@@ -26,6 +26,10 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Final
 
+from kvdb.former_names import keep_former_names
+
+keep_former_names(__name__)
+
 BOLT_MAGIC: Final = 0xED0CDAED
 BOLT_VERSION: Final = 2
 
@@ -43,6 +47,9 @@ META: Final = struct.Struct("<IIIIQQQQQ")
 CHECKSUM: Final = struct.Struct("<Q")
 
 IS_BUCKET: Final = 1
+
+_NO_FREE_LIST: Final = 2**64 - 1
+"""Tells bbolt that the pages outside all trees are free, as etcd's own files do."""
 
 _FNV_START: Final = 0xCBF29CE484222325
 _FNV_PRIME: Final = 0x100000001B3
@@ -70,7 +77,7 @@ def begins_bolt_file(data: bytes) -> bool:
     return data[PAGE_HEADER.size :].startswith(BOLT_MAGIC.to_bytes(4, "little"))
 
 
-def meta_page(number: int, root: int, free_list: int, pages: int) -> bytes:
+def meta_page(number: int, root: int, pages: int) -> bytes:
     """
     Encode one of the two meta pages of a bbolt file, whose `number` is 0 or 1.
 
@@ -79,17 +86,12 @@ def meta_page(number: int, root: int, free_list: int, pages: int) -> bytes:
     """
     data = META.pack(
         *(BOLT_MAGIC, BOLT_VERSION, PAGE_BYTES, 0),
-        *(root, 0, free_list, pages, 1 - number),
+        *(root, 0, _NO_FREE_LIST, pages, 1 - number),
     )
     page = (
         PAGE_HEADER.pack(number, Kind.META, 0, 0) + data + CHECKSUM.pack(checksum(data))
     )
     return page.ljust(PAGE_BYTES, b"\0")
-
-
-def free_list_page(number: int) -> bytes:
-    """Encode the bbolt page `number` as an empty list of free pages."""
-    return PAGE_HEADER.pack(number, Kind.FREE_LIST, 0, 0).ljust(PAGE_BYTES, b"\0")
 
 
 def leaf_page(

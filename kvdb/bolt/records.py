@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
 from typing import Final
 
 from attrs import field, frozen
@@ -60,6 +61,9 @@ BUCKETS: Final = (
 """The names of all buckets that etcd expects in its bbolt file, sorted."""
 
 REVISION: Final = struct.Struct(">QcQ")
+
+CACHED_NUMBERS: Final = 1024
+"""How many encoded numbers are cached.  Lengths, versions and leases mostly repeat."""
 
 _MAX_SHIFT: Final = 63
 _U64: Final = 0xFFFFFFFFFFFFFFFF
@@ -154,16 +158,43 @@ def revision_key(revision: int, change: int = 0) -> bytes:
 
 def encode_key_value(entry: KeyValue) -> bytes:
     """Encode `entry` as etcd's protobuf message `mvccpb.KeyValue`."""
+    return encode_fields(
+        entry.key,
+        entry.value,
+        entry.create_revision,
+        entry.mod_revision,
+        entry.version,
+        entry.lease,
+    )
+
+
+def encode_fields(
+    key: bytes, value: bytes, create: int, mod: int, version: int, lease: int
+) -> bytes:
+    """Like `encode_key_value`, but faster, because it needs no `KeyValue`."""
     return b"".join(
         (
-            *(b"\x0a", _varint(len(entry.key)), entry.key),
-            _number_field(0x10, entry.create_revision),
-            _number_field(0x18, entry.mod_revision),
-            _number_field(0x20, entry.version),
-            *((b"\x2a", _varint(len(entry.value)), entry.value) if entry.value else ()),
-            _number_field(0x30, entry.lease),
+            _number_field(0x0A, len(key)) or b"\x0a\0",
+            key,
+            _number_field(0x10, create),
+            _number_field(0x18, mod),
+            _number_field(0x20, version),
+            _number_field(0x2A, len(value)),
+            value,
+            _number_field(0x30, lease),
         )
     )
+
+
+def most_field_bytes(size: int, create: int, mod: int, version: int, lease: int) -> int:
+    """
+    A close upper bound on the length of the result of `encode_fields`, for a key and a
+    value of `size` bytes together.
+    """
+    # Each field has a byte for its tag, and one for every seven bits of its number.
+    length = (size.bit_length() + 13) // 7
+    number = ((create | mod | version).bit_length() + 13) // 7
+    return size + 2 * max(length, 2) + 3 * number + (11 if lease else 0)
 
 
 def decode_key_value(data: bytes) -> KeyValue:
@@ -245,6 +276,7 @@ def _text_field(tag: int, value: bytes) -> bytes:
     return bytes([tag]) + _varint(len(value)) + value
 
 
+@lru_cache(CACHED_NUMBERS)
 def _number_field(tag: int, value: int) -> bytes:
     """Encode an integer field of a protobuf message; a value of 0 is left out."""
     return bytes([tag]) + _varint(value & _U64) if value else b""

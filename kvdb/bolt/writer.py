@@ -1,23 +1,26 @@
 """
 Writes a bbolt file as a stream.
 
-The file's first page says how long the file is and where its trees begin.  So the
-writer makes two passes: it plans the pages from the lengths of all records, and then
-reads the records themselves.
+::
 
-Rules: the records of a bucket are in the order of their keys, and are the same in both
-passes; between the passes, memory holds one key and three numbers for each leaf; a page
-is filled to its end, and a record that is longer than a page gets its own leaf.
+    meta, meta | leaves and branches of each bucket | free pages | root bucket
+
+The file's first page says how long the file is and where its root bucket is.  So the
+writer makes two passes.  The first adds up the sizes of the records, in any order, and
+reserves as many pages as any order can need.  The second reads the records in order,
+and leaves the pages free that it has not needed.
+
+Rules: the records of a bucket are in the order of their keys, and within the `Extent`
+that the first pass has found; memory holds one key and one number for each leaf; each
+step of either pass is as short as the steps of the buckets' sources.
 """
 
 from __future__ import annotations
 
-from array import array
-from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
-from typing import Final
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from typing import Final, TypeAlias
 
-from attrs import define, field, frozen
+from attrs import define, frozen
 
 from kvdb.bolt.pages import (
     BRANCH_ELEMENT,
@@ -27,25 +30,65 @@ from kvdb.bolt.pages import (
     PAGE_HEADER,
     Kind,
     branch_page,
-    free_list_page,
     leaf_page,
     meta_page,
     pages_for,
 )
+from kvdb.former_names import keep_former_names
 
-PLANNED_PAIRS: Final = 500
-"""How many records' lengths are read in one step of planning a bbolt file."""
+keep_former_names(__name__)
 
-_FREE_LIST: Final = 2
-"""The number of the page that holds the list of free pages."""
+LEAF_BYTES: Final = 64 << 10
+"""
+The bytes of records after which a leaf of a bbolt file ends.  One page is reserved for
+the unused end of each leaf, so smaller leaves would make the file larger.  bbolt splits
+a leaf into single pages when it first changes it.
+"""
 
-_ROOT: Final = 3
-"""The number of the page that holds the root bucket, which lists all other buckets."""
+BRANCH_CHILDREN: Final = 120
+"""The most children of a branch.  With etcd's revisions as keys, they fill one page."""
 
-_FIRST_LEAF: Final = 4
-"""The number of the first page that holds a bucket's records."""
+_META_PAGES: Final = 2
 
 _EMPTY_BUCKET: Final = BUCKET.pack(0, 0) + PAGE_HEADER.pack(0, Kind.LEAF, 0, 0)
+
+Pairs: TypeAlias = Sequence[tuple[bytes, bytes]]
+
+
+@frozen(slots=True)
+class Extent:
+    """
+    Upper bounds on some records of a bucket.
+
+    @ivar count: the number of the records.
+    @ivar size: the bytes of their keys and values.
+    @ivar longest_key: the bytes of their longest key.
+    """
+
+    count: int = 0
+    size: int = 0
+    longest_key: int = 0
+
+    @classmethod
+    def of(cls, pairs: Pairs) -> Extent:
+        """Measure the given keys and values."""
+        size = sum(len(key) + len(value) for key, value in pairs)
+        return cls(len(pairs), size, max((len(key) for key, _ in pairs), default=0))
+
+    def __add__(self, other: Extent) -> Extent:
+        longest = max(self.longest_key, other.longest_key)
+        return Extent(self.count + other.count, self.size + other.size, longest)
+
+    def most_pages(self) -> int:
+        """The most pages that a bucket with these records can need."""
+        size = self.size + self.count * LEAF_ELEMENT.size
+        nodes = min(self.count, size // LEAF_BYTES + 1)
+        pages = (size + nodes * PAGE_HEADER.size) // PAGE_BYTES + nodes
+        children = BRANCH_CHILDREN * (BRANCH_ELEMENT.size + self.longest_key)
+        while nodes > 1:
+            nodes = -(-nodes // BRANCH_CHILDREN)
+            pages += nodes * pages_for(PAGE_HEADER.size + children)
+        return pages
 
 
 @frozen(slots=True)
@@ -53,103 +96,23 @@ class Bucket:
     """
     The source of the records of one bucket in a bbolt file that is to be written.
 
-    @ivar lengths: returns the keys, each with the length of its value.
-    @ivar pairs: returns the keys, each with its value.
+    @ivar extents: measures all records, a few in each step and in any order.
+    @ivar pairs: returns the keys with their values, a few in each step and in order.
     """
 
     name: bytes
-    lengths: Callable[[], Iterator[tuple[bytes, int]]]
-    pairs: Callable[[], Iterator[tuple[bytes, bytes]]]
+    extents: Callable[[], Iterable[Extent]]
+    pairs: Callable[[], Iterable[Pairs]]
 
     @classmethod
     def of(cls, name: bytes, *pairs: tuple[bytes, bytes]) -> Bucket:
         """Return a bucket with the given keys and values, which are held in memory."""
-        lengths = [(key, len(value)) for key, value in pairs]
-        return cls(name, lambda: iter(lengths), lambda: iter(pairs))
+        return cls.reading(name, lambda: [pairs])
 
-
-@define(slots=True, eq=False)
-class _Tree:
-    """
-    The pages of a bucket: its leaves, then the branches above them, the root last.
-
-    @ivar end: the number of the page after the last one.
-    @ivar firsts: the first key of each leaf.
-    @ivar counts: the number of records in each leaf.
-    @ivar branches: the encoded branches.
-    """
-
-    bucket: Bucket
-    start: int
-    end: int = 0
-    firsts: list[bytes] = field(factory=list)
-    counts: array[int] = field(factory=lambda: array("H"))
-    numbers: array[int] = field(factory=lambda: array("Q"))
-    branches: list[bytes] = field(factory=list)
-
-    @property
-    def value(self) -> bytes:
-        """The value that stands for this bucket in the file's root bucket."""
-        if not self.firsts:
-            return _EMPTY_BUCKET
-        if not self.branches:
-            return BUCKET.pack(self.start, 0)
-        return BUCKET.pack(self.end - len(self.branches[-1]) // PAGE_BYTES, 0)
-
-    def plan(self) -> Iterator[None]:
-        """
-        Assign the bucket's records to pages, and yield after each step of that work.
-        """
-        self.end = self.start
-        size = 0
-        for number, (key, length) in enumerate(self.bucket.lengths()):
-            added = LEAF_ELEMENT.size + len(key) + length
-            if size and size + added <= PAGE_BYTES:
-                self.counts[-1] += 1
-            else:
-                self.end += pages_for(size)
-                self.firsts.append(key)
-                self.counts.append(1)
-                self.numbers.append(self.end)
-                size = PAGE_HEADER.size
-            size += added
-            if number % PLANNED_PAIRS == PLANNED_PAIRS - 1:
-                yield
-        self.end += pages_for(size)
-        level = list(zip(self.firsts, self.numbers, strict=True))
-        while len(level) > 1:
-            above = []
-            for children in _group_into_branches(level):
-                above.append((children[0][0], self.end))
-                page = branch_page(self.end, children)
-                self.branches.append(page)
-                self.end += len(page) // PAGE_BYTES
-                yield
-            level = above
-
-    def pages(self) -> Iterator[bytes]:
-        """Yield the bucket's encoded pages, as `plan` has laid them out."""
-        pairs = self.bucket.pairs()
-        for number, count in zip(self.numbers, self.counts, strict=True):
-            yield leaf_page(number, list(islice(pairs, count)))
-        yield from self.branches
-
-
-def _group_into_branches(
-    children: Sequence[tuple[bytes, int]],
-) -> Iterator[Sequence[tuple[bytes, int]]]:
-    """
-    Split `children` into groups that each fill one branch page.  Every group but the
-    last has at least two children.
-    """
-    start, size = 0, PAGE_HEADER.size
-    for place, (key, _) in enumerate(children):
-        added = BRANCH_ELEMENT.size + len(key)
-        if size + added > PAGE_BYTES and place - start > 1:
-            yield children[start:place]
-            start, size = place, PAGE_HEADER.size
-        size += added
-    yield children[start:]
+    @classmethod
+    def reading(cls, name: bytes, pairs: Callable[[], Iterable[Pairs]]) -> Bucket:
+        """Return a bucket that is measured by reading its `pairs` once more."""
+        return cls(name, lambda: map(Extent.of, pairs()), pairs)
 
 
 @define(slots=True, eq=False)
@@ -163,30 +126,73 @@ class BoltWriter:
 
     buckets: Sequence[Bucket]
     size: int = 0
-    _trees: list[_Tree] = field(factory=list)
+    _root: int = 0
+    _next_page: int = _META_PAGES
 
     def plan(self) -> Iterator[None]:
         """
-        Lay out the pages of all buckets and compute the file's size.  The generator
-        yields after each step, so that the caller can spread the work over several
-        turns.
+        Compute the file's size.  The generator yields after each step, so that the
+        caller can spread the work over several turns.
         """
-        end = _FIRST_LEAF
+        self._root = _META_PAGES
         for bucket in self.buckets:
-            tree = _Tree(bucket, end)
-            yield from tree.plan()
-            self._trees.append(tree)
-            end = tree.end
-        self.size = end * PAGE_BYTES
+            total = Extent()
+            for extent in bucket.extents():
+                total += extent
+                yield
+            self._root += total.most_pages()
+        longest = [(bucket.name, _EMPTY_BUCKET) for bucket in self.buckets]
+        self.size = self._root * PAGE_BYTES + len(leaf_page(0, longest))
 
     def pages(self) -> Iterator[bytes]:
         """
-        Yield the planned file in pieces: one page each, or several for a long record.
+        Yield the planned file in pieces of whole pages, and `b""` after each step.
         """
-        for number in (0, 1):
-            yield meta_page(number, _ROOT, _FREE_LIST, self.size // PAGE_BYTES)
-        yield free_list_page(_FREE_LIST)
-        buckets = [(tree.bucket.name, tree.value) for tree in self._trees]
-        yield leaf_page(_ROOT, buckets, are_buckets=True)
-        for tree in self._trees:
-            yield from tree.pages()
+        for number in range(_META_PAGES):
+            yield meta_page(number, self._root, self.size // PAGE_BYTES)
+        buckets = []
+        for bucket in self.buckets:
+            value = yield from self._tree(bucket)
+            buckets.append((bucket.name, value))
+        step = pages_for(LEAF_BYTES)
+        for start in range(self._next_page, self._root, step):
+            yield bytes(min(step, self._root - start) * PAGE_BYTES)
+        root = leaf_page(self._root, buckets, are_buckets=True)
+        yield root.ljust(self.size - self._root * PAGE_BYTES, b"\0")
+
+    def _tree(self, bucket: Bucket) -> Generator[bytes, None, bytes]:
+        """Yield the pages of `bucket`, and return its value in the root bucket."""
+        level = []
+        for pairs in _leaves(bucket.pairs()):
+            if pairs:
+                level.append((pairs[0][0], self._next_page))
+                yield self._place(leaf_page(self._next_page, pairs))
+            else:
+                yield b""
+        while len(level) > 1:
+            below, level = level, []
+            for start in range(0, len(below), BRANCH_CHILDREN):
+                children = below[start : start + BRANCH_CHILDREN]
+                level.append((children[0][0], self._next_page))
+                yield self._place(branch_page(self._next_page, children))
+        return BUCKET.pack(level[0][1], 0) if level else _EMPTY_BUCKET
+
+    def _place(self, pages: bytes) -> bytes:
+        """Count `pages` as the next ones of the file, and return them."""
+        self._next_page += len(pages) // PAGE_BYTES
+        assert self._next_page <= self._root, "the records exceed their extents"
+        return pages
+
+
+def _leaves(steps: Iterable[Pairs]) -> Iterator[Pairs]:
+    """Yield the records of each leaf, and no records after each of the `steps`."""
+    leaf, size, element = [], 0, LEAF_ELEMENT.size
+    for pairs in steps:
+        for pair in pairs:
+            leaf.append(pair)
+            size += element + len(pair[0]) + len(pair[1])
+            if size >= LEAF_BYTES:
+                yield leaf
+                leaf, size = [], 0
+        yield ()
+    yield leaf

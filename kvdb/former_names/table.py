@@ -355,6 +355,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "kvdb.http.compression": {
         "MAX_TOGETHER": "kvdb.http.compression:MAX_CONCURRENT_COMPRESSIONS",
     },
+    "kvdb.bolt.pages": {
+        "free_list_page": "kvdb.former_names.bolt_pages:free_list_page"
+    },
     "kvdb.node.storage.compaction": {"GARBAGE": "kvdb.node.storage.garbage:GARBAGE"},
     "kvdb.node.pump": {
         "NO_LEADER": "kvdb.node.explanations:NO_LEADER",
@@ -421,7 +424,13 @@ has also moved is listed under today's path, so that it stays one object under b
 """
 
 VALUES: Final[dict[str, dict[str, object]]] = {
+    "kvdb.bolt.writer": {"PLANNED_PAIRS": 500},
     "kvdb.cli.import_target": {"MAX_DELETE_KEYS": 50},
     "kvdb.node.storage.compaction": {"FULL_SECONDS": 10.0},
+    "kvdb.store.snapshots.etcd_snapshot": {
+        "BOLT_PIECE_BYTES": 8 << 10,
+        "SORTED_BYTES": 256 << 10,
+        "SORTED_KEYS": 200,
+    },
 }
 """By module, the last value of each constant that kvdb no longer uses."""

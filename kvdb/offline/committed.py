@@ -24,7 +24,7 @@ from kvdb.raft.messages import ConfChangeV2, ConfState, Entry, EntryType
 from kvdb.raft.tracker import Tracker
 from kvdb.store.codecs.command_codec import decode_command, split_commands
 from kvdb.store.commands import Command
-from kvdb.store.engine.base import Damage, Engine, LongWrite, Pair, View
+from kvdb.store.engine.base import Damage, Engine, LongWrite, Lookup, Pair, View
 from kvdb.store.engine.memory import MemoryWrite
 from kvdb.store.store import Store
 from kvdb.wal.log import WriteAheadLog
@@ -92,6 +92,10 @@ class Overlay:
         """
         Return the overlay itself as the view: only its caller's own writes change it.
         """
+        return self
+
+    def open_lookup(self) -> Lookup:
+        """Return the overlay itself, like `open_view`."""
         return self
 
     @property

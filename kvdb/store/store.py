@@ -810,11 +810,11 @@ class Store(StoreReads):
         file format of etcd.
 
         @param room: returns the bytes of free space that may be used to sort the keys
-            by revision, as etcd's format requires.
+            that are older than the history by revision, as etcd's format requires.
         """
         return EtcdSnapshot(
             self.engine.open_view(),
-            self.engine.open_view(),
+            self.engine.open_lookup(),
             self.engines,
             room,
             self.accounts.state,

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from kvdb.bolt.pages import BRANCH_ELEMENT, PAGE_BYTES, PAGE_HEADER, Kind
 from kvdb.bolt.reader import BadBoltFile, BoltReader
-from kvdb.bolt.writer import PLANNED_PAIRS, BoltWriter, Bucket
+from kvdb.bolt.writer import LEAF_BYTES, BoltWriter, Bucket
 
 NAMES = st.binary(min_size=1, max_size=20)
 VALUES = st.one_of(st.binary(max_size=40), st.integers(0, 20_000).map(bytes))
@@ -90,14 +90,20 @@ def test_a_long_page_is_not_read_for_ever() -> None:
         next(pairs)
 
 
-def test_a_large_file_is_planned_in_short_steps() -> None:
-    """Each pair has a page of its own, so the branches have many children."""
-    count = 30_000
-    lengths = [(b"%017d" % number, PAGE_BYTES // 2) for number in range(count)]
-    writer = BoltWriter([Bucket(b"a", lambda: iter(lengths), lambda: iter(()))])
-    steps = sum(1 for _ in writer.plan())
-    branches = count * (BRANCH_ELEMENT.size + 17) // PAGE_BYTES
-    assert steps >= count // PLANNED_PAIRS + branches
+def test_both_passes_pause_with_their_source() -> None:
+    steps = [[pair] for pair in numbered(100, 1).items()]
+    writer = BoltWriter([Bucket.reading(b"a", lambda: steps)])
+    assert len(list(writer.plan())) == len(steps)
+    assert list(writer.pages()).count(b"") >= len(steps)
+
+
+@pytest.mark.parametrize("length", [10, 2100, LEAF_BYTES - 48, LEAF_BYTES, 300_000])
+def test_little_of_a_file_is_unused(length: int) -> None:
+    count = 2_000_000 // (length + 33)
+    pairs = numbered(count, length)
+    data = written({b"a": pairs})
+    assert dict(BoltReader.open(BytesIO(data)).pairs(b"a")) == pairs
+    assert len(data) < 1.08 * count * (length + 33)
 
 
 @given(st.data())

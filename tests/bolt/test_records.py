@@ -6,7 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvdb.bolt.records import KeyValue, decode_key_value, encode_key_value
+from kvdb.bolt.records import (
+    KeyValue,
+    decode_key_value,
+    encode_fields,
+    encode_key_value,
+    most_field_bytes,
+)
 from kvdb.etcd.messages import RangeResponse
 
 NUMBERS = st.integers(0, 2**63 - 1)
@@ -49,3 +55,13 @@ def test_truncated_messages(entry: KeyValue, data: st.DataObject) -> None:
 def test_unknown_types() -> None:
     with pytest.raises(ValueError, match="type 5"):
         decode_key_value(b"\x0d\x01")
+
+
+NUMBERS = st.integers(0, 64).map(lambda bits: (1 << bits) - 1)
+TEXTS = st.sampled_from([0, 1, 127, 128, 16_383, 16_384]).map(bytes)
+
+
+@given(TEXTS, TEXTS, st.tuples(NUMBERS, NUMBERS, NUMBERS, NUMBERS))
+def test_the_bound_on_the_length_holds(key, value, numbers) -> None:
+    most = most_field_bytes(len(key) + len(value), *numbers)
+    assert len(encode_fields(key, value, *numbers)) <= most

@@ -249,9 +249,11 @@ class Maintenance:
             continuous = self.backend.database.status().backup
             if continuous is not None and continuous.encrypted:
                 log.warn(PLAIN_DOWNLOAD)
-            sent = 0
+            sent, is_over = 0, self.backend.turns.is_over
             for piece in backup.pieces:
-                sent += len(piece)
-                left = max(backup.size - sent, 0)
-                response = SnapshotResponse(remaining_bytes=left, blob=piece)
-                yield response if piece else None
+                if piece:
+                    sent += len(piece)
+                    left = max(backup.size - sent, 0)
+                    yield SnapshotResponse(remaining_bytes=left, blob=piece)
+                elif is_over():
+                    yield None

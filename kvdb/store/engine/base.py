@@ -99,6 +99,19 @@ class View(Protocol):
         """
 
 
+class Lookup(Protocol):
+    """
+    Reads single records of a storage engine as they were at one moment.  That is
+    several times faster than a scan of a `View`, above all for a missing record.
+    """
+
+    def get(self, key: bytes) -> bytes | None:
+        """The value at `key`, or None."""
+
+    def close(self) -> None:
+        """Let the engine discard the records that were replaced since that moment."""
+
+
 class LongWrite(Protocol):
     """
     One atomic write to a storage engine that is collected in several steps.  Its
@@ -160,6 +173,9 @@ class Engine(Protocol):
         """
         Open a view of the engine's current content, which later writes do not affect.
         """
+
+    def open_lookup(self) -> Lookup:
+        """Like `open_view`, for reads of single records."""
 
     @property
     def size_bytes(self) -> int:

@@ -21,7 +21,7 @@ CORRUPT_BLOCK: Final = "the engine in memory has a corrupt block: replace this m
 @define(slots=True, eq=False)
 class MemoryView:
     """
-    A `View` of a `MemoryEngine`, which holds a shallow copy of the engine's records.
+    A `View` and `Lookup` of a `MemoryEngine`, with a shallow copy of its records.
     """
 
     _pairs: SortedDict[bytes, bytes]
@@ -33,6 +33,9 @@ class MemoryView:
             if key in self._corrupt_keys:
                 raise self._damage.found(CORRUPT_BLOCK)
             yield key, self._pairs[key]
+
+    def get(self, key: bytes) -> bytes | None:
+        return next(self.scan(key, key + b"\0"), (key, None))[1]
 
     def close(self) -> None:
         """Do nothing, because a view in memory holds no files."""
@@ -126,6 +129,9 @@ class MemoryEngine:
 
     def open_view(self) -> MemoryView:
         return MemoryView(self._pairs.copy(), self.corrupt_keys, self.damage)
+
+    def open_lookup(self) -> MemoryView:
+        return self.open_view()
 
     @property
     def size_bytes(self) -> int:

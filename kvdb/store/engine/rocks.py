@@ -266,6 +266,28 @@ class RocksView:
 
 
 @define(slots=True, eq=False)
+class RocksLookup:
+    """A `Lookup` in a snapshot of a RocksDB database."""
+
+    _path: str
+    _snapshot: Any
+    _damage: Damage
+
+    def get(self, key: bytes) -> bytes | None:
+        try:
+            value: bytes = self._snapshot[key]
+        except Exception as error:
+            # rocksdict has no other sign of a missing key than this text.
+            if error.args == ("key not found",):
+                return None
+            raise _read_error(self._path, self._damage, error) from error
+        return value
+
+    def close(self) -> None:
+        self._snapshot = None
+
+
+@define(slots=True, eq=False)
 class RocksWrite:
     """
     A `LongWrite` to a RocksDB database.
@@ -402,6 +424,9 @@ class RocksEngine:
     def open_view(self) -> RocksView:
         hold = self._compactions.hold_files()
         return RocksView(self.path, self._db.iter(), self.damage, hold)
+
+    def open_lookup(self) -> RocksLookup:
+        return RocksLookup(self.path, self._db.snapshot(), self.damage)
 
     @property
     def size_bytes(self) -> int:
@@ -604,6 +629,9 @@ class RocksReader:
 
     def open_view(self) -> RocksView:
         return RocksView(self.path, self._db.iter(), self.damage)
+
+    def open_lookup(self) -> RocksLookup:
+        return RocksLookup(self.path, self._db.snapshot(), self.damage)
 
     @property
     def size_bytes(self) -> int:

@@ -3,10 +3,11 @@ Writes a store in the snapshot format of etcd, for `etcdctl snapshot`.  The file
 keys with the history that is not compacted, the leases, and the users and roles
 (`kvdb.store.snapshots.etcd_accounts`).  It has no members.
 
-etcd keeps one record for each change, ordered by revision, and the store orders keys by
-name.  So the names and lengths of all records are first put in order in an engine
-beside the current one; it needs some 50 bytes of disk for each, and the key's name once
-or twice.
+etcd keeps one record for each change, ordered by revision.  The history's events have
+that order, and each record is looked up as its event is read.  Records that are older
+than the history have no events, so their names are first sorted by revision in an
+engine beside the current one; it needs some 50 bytes of disk for each, and the key's
+name once or twice.
 
 Rules: the file is generated while it is read, in pieces of a bounded size; all of it
 shows the store at one moment; it ends with the SHA-256 of everything before; it takes
@@ -17,10 +18,9 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Callable, Iterator
-from enum import IntEnum
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from attrs import define, field
 
@@ -32,47 +32,34 @@ from kvdb.bolt.records import (
     KEYS,
     LEASES,
     META_BUCKET,
+    REVISION,
     ROLES_BUCKET,
     USERS_BUCKET,
     KeyValue,
+    encode_fields,
     encode_key_value,
     encode_lease,
+    most_field_bytes,
     revision_key,
 )
-from kvdb.bolt.writer import BoltWriter, Bucket
+from kvdb.bolt.writer import BoltWriter, Bucket, Extent, Pairs
+from kvdb.former_names import keep_former_names
 from kvdb.store.access.accounts import AccountState
 from kvdb.store.codecs.command_codec import CommandType
-from kvdb.store.codecs.record_codec import RECORD, decode_record
-from kvdb.store.engine.base import FULL_BACKLOG, Engine, Engines, Pair, View
-from kvdb.store.engine.batch import WriteBatch
-from kvdb.store.history import (
-    PART_EVENTS,
-    decode_entry,
-    decode_events_name,
-    history_key,
-)
+from kvdb.store.codecs.record_codec import RECORD, Event
+from kvdb.store.engine.base import FULL_BACKLOG, Engine, Engines, Lookup, Pair, View
+from kvdb.store.history import decode_entry, history_key
 from kvdb.store.leases import decode_lease
 from kvdb.store.snapshots.etcd_accounts import auth_pairs, role_pairs, user_pairs
 from kvdb.wal.filesystem import DiskFull
 
-BOLT_PIECE_BYTES: Final = 8 << 10
-"""
-The size of the pieces in which a snapshot in etcd's format is generated, unless one key
-needs more.  One piece is generated per iteration of the event loop, with one read of
-the storage engine for each key.
-"""
+keep_former_names(__name__)
 
-SORTED_KEYS: Final = 200
-"""
-The most keys that are read in one iteration of the event loop while keys are sorted by
-revision for a snapshot in etcd's format.
-"""
+STEP_RECORDS: Final = 32
+"""The most records that one step of writing a snapshot in etcd's format reads."""
 
-SORTED_BYTES: Final = 256 << 10
-"""
-The most bytes of records that are read in one iteration of the event loop, give or take
-one record, while keys are sorted by revision for a snapshot in etcd's format.
-"""
+STEP_BYTES: Final = 64 << 10
+"""The bytes of records that end a step of writing a snapshot in etcd's format."""
 
 UNCHECKED_BYTES: Final = 4 << 20
 """
@@ -83,34 +70,10 @@ small store.
 
 _KEY: Final = b"k"
 _END_OF_KEYS: Final = b"l"
-_NOTE: Final = b"\xff"  # sorts after every position in the temporary engine
 _AFTER_LEASES: Final = b"m"
 _U64: Final = struct.Struct(">Q")
-_POSITION: Final = struct.Struct(">QI")
-_DETAILS: Final = struct.Struct(">BI")
-
-
-class _Place(IntEnum):
-    """Where the store has the content of one record of etcd's bucket `key`."""
-
-    CURRENT = 0
-    HISTORY = 1
-    NOWHERE = 2  # the record is a deletion
-
-
-class _Change(NamedTuple):
-    """
-    One record of etcd's bucket `key`, as it is sorted.
-
-    @ivar number: orders the changes of one revision; their keys decide among equals.
-    @ivar length: the bytes of the encoded `KeyValue`.
-    """
-
-    revision: int
-    number: int
-    key: bytes
-    place: _Place
-    length: int
+_DELETION_MARK: Final = b"t"
+_LONGEST_KEY: Final = REVISION.size + len(_DELETION_MARK)  # in etcd's bucket `key`
 
 
 @define(slots=True, eq=False)
@@ -119,10 +82,8 @@ class EtcdSnapshot:
     The data of a store at one moment, to be streamed in etcd's file format.
 
     The argument `room` returns the bytes of free space that may be used to sort the
-    keys by revision, as etcd's format requires, and raises `DiskFull` if there are
-    none.
-
-    The two views show the same moment: one is scanned while the other looks up records.
+    keys that are older than the history, and raises `DiskFull` if there are none.  The
+    view and the lookup must show the same moment.
 
     @ivar compacted: the compacted revision.
     @ivar history_start: the revision after which the history has all events.
@@ -131,7 +92,7 @@ class EtcdSnapshot:
     """
 
     _view: View
-    _lookup: View
+    _lookup: Lookup
     _engines: Engines
     _room: Callable[[], int]
     _accounts: AccountState
@@ -142,28 +103,23 @@ class EtcdSnapshot:
     term: int
     size: int = 0
     _order: Engine | None = field(default=None, init=False)
+    _sorted_bytes: int = field(default=0, init=False)
 
     def pieces(self) -> Iterator[bytes]:
         """
         Generate the bytes of the snapshot file in etcd's format, in pieces.  An empty
-        piece means that preparation is still in progress, and lets the caller yield to
-        the reactor.
+        piece ends a short step of the work, and lets the caller yield to the reactor.
+
+        @raise DiskFull: the disk has no free space for sorting.
         """
-        self._order = order = self._engines.stage()
-        yield from self._sort(order)
-        writer = BoltWriter([self._bucket(name, order) for name in BUCKETS])
+        writer = BoltWriter([self._bucket(name) for name in BUCKETS])
         for _ in writer.plan():
             yield b""
         self.size = writer.size
         digest = hashlib.sha256()
-        piece = b""
-        for page in writer.pages():
-            digest.update(page)
-            piece += page
-            if len(piece) >= BOLT_PIECE_BYTES:
-                yield piece
-                piece = b""
-        yield piece
+        for piece in writer.pages():
+            digest.update(piece)
+            yield piece
         yield digest.digest()
 
     def close(self) -> None:
@@ -177,96 +133,116 @@ class EtcdSnapshot:
             self._engines.discard(self._order)
             self._order = None
 
-    def _sort(self, order: Engine) -> Iterator[bytes]:
+    def _measure(self) -> Iterator[Extent]:
         """
-        Write the revision, name and encoded length of each change into the temporary
-        engine `order`, which sorts them by revision.  Yields `b""` after each batch of
-        changes, so that the caller can let the event loop run.
-
-        @raise DiskFull: the disk has no free space for the temporary engine.
+        Measure the records of etcd's bucket `key`, and sort the names of those that are
+        older than the history.
         """
-        batch = WriteBatch(order)
-        size = names = 0
-        for count, change in enumerate(self._changes(batch), 1):
-            # Skipped records count too, so that each step stays short.
-            if isinstance(change, int):
-                size += change
-            else:
-                position = _POSITION.pack(change.revision, change.number) + change.key
-                batch.changes[position] = _DETAILS.pack(change.place, change.length)
-                size += change.length
-            if count % SORTED_KEYS == 0 or size >= SORTED_BYTES:
-                names += sum(map(len, batch.changes))
-                if names > UNCHECKED_BYTES and self._room() < order.unflushed_bytes:
-                    raise DiskFull("no space on the disk to put the keys in order")
-                batch.write()
-                size = 0
-                yield b""
+        start = self.history_start
+        for records in _steps(self._unordered()):
+            size, old = 0, {}
+            for key, data in records:
+                if not data:
+                    size += _LONGEST_KEY + most_field_bytes(len(key), 0, 0, 0, 0)
+                    continue
+                create, revision, version, lease = RECORD.unpack_from(data)
+                length = len(key) + len(data) - RECORD.size
+                size += _LONGEST_KEY
+                size += most_field_bytes(length, create, revision, version, lease)
+                if revision <= start:
+                    old[_U64.pack(revision) + key] = b""
+            yield Extent(len(records), size, _LONGEST_KEY)
+            if old:
+                order = self._sort(old)
                 while order.backlog >= FULL_BACKLOG:
-                    yield b""
-        batch.write()
-        order.begin_flush()  # otherwise closing it would wait for that
+                    yield Extent()
+        yield Extent(1, _LONGEST_KEY, _LONGEST_KEY)  # the last record of `_changes`
+        if self._order is not None:
+            self._order.begin_flush()  # otherwise closing it would wait for that
 
-    def _changes(self, notes: WriteBatch) -> Iterator[_Change | int]:
+    def _sort(self, names: dict[bytes, bytes]) -> Engine:
+        """
+        Add `names` to the temporary engine, and return that engine.
+
+        @raise DiskFull: the disk has no free space for it.
+        """
+        if self._order is None:
+            self._order = self._engines.stage()
+        order = self._order
+        self._sorted_bytes += sum(map(len, names))
+        if (
+            self._sorted_bytes > UNCHECKED_BYTES
+            and self._room() < order.unflushed_bytes
+        ):
+            raise DiskFull("no space on the disk to put the keys in order")
+        order.write(names)
+        return order
+
+    def _unordered(self) -> Iterator[Pair | None]:
+        """
+        Yield the keys and records of `_changes` in the order that is quickest to read,
+        and None for each event that has replaced no record.
+        """
+        for name, data in self._view.scan(_KEY, _END_OF_KEYS):
+            yield name[1:], data
+        # A scan of the replaced records could step over all swept ones in one call.
+        for revision, event in self._events():
+            if event.operation is not CommandType.PUT:
+                yield event.key, b""
+            if event.previous and revision > self.compacted:
+                yield event.key, self._record(event.key, event.previous)
+            else:
+                yield None
+
+    def _events(self) -> Iterator[tuple[int, Event]]:
+        """Yield each event of the history after its revision, in order."""
+        start = self.history_start
+        for name, data in self._view.scan(b"h" + _U64.pack(start + 1), b"i"):
+            for revision, events in decode_entry(name, data):
+                if revision > start:
+                    for event in events:
+                        yield revision, event
+
+    def _changes(self) -> Iterator[tuple[int, bytes, bytes]]:
         """
         Yield what etcd would have after the same changes and compaction: each key as it
-        was before the history starts, and each event since.  For a record that was read
-        but is not needed yet, yield its length.
-
-        @param notes: remembers which events have set a key's current record.
+        was before the history starts, and each event since.  Each comes as its
+        revision, its key, and its record, which is empty for a deletion.
         """
-        start, newest = self.history_start, max(self.compacted, 1)
-        for name, data in self._view.scan(_KEY, _END_OF_KEYS):
-            revision = RECORD.unpack_from(data)[1]
-            length = len(_encode(name[1:], data))
-            if revision <= start:
-                yield _Change(revision, 0, name[1:], _Place.CURRENT, length)
-            else:
-                notes.changes[_NOTE + _U64.pack(revision) + name] = _U64.pack(length)
-                yield length
-        for name, data in self._view.scan(b"h" + _U64.pack(start + 1), b"i"):
-            first = decode_events_name(name[1:])[1] * PART_EVENTS
-            for revision, events in decode_entry(name, data):
-                for number, event in enumerate(
-                    events if revision > start else (), first
-                ):
-                    key, newest = event.key, revision
-                    if revision > self.compacted and 0 < event.previous <= start:
-                        yield self._replaced(event.previous, 0, key)
-                    if event.operation is not CommandType.PUT:
-                        length = len(_encode(key, b""))
-                        yield _Change(revision, number, key, _Place.NOWHERE, length)
-                    elif note := notes.read(_NOTE + _U64.pack(revision) + _KEY + key):
-                        length = _U64.unpack(note)[0]
-                        yield _Change(revision, number, key, _Place.CURRENT, length)
-                    else:
-                        yield self._replaced(revision, number, key)
+        if self._order is not None:
+            for name, _ in self._order.scan(b"", b"\xff"):
+                revision, key = _U64.unpack_from(name)[0], name[_U64.size :]
+                yield revision, key, self._record(key, revision)
+        newest = max(self.compacted, 1)
+        for newest, event in self._events():
+            is_put = event.operation is CommandType.PUT
+            yield newest, event.key, self._record(event.key, newest) if is_put else b""
         if newest < self.revision:
             # etcd takes its revision from its last record, and ignores this deletion.
-            yield _Change(self.revision, 0, b"", _Place.NOWHERE, 0)
+            yield self.revision, b"", b""
 
-    def _replaced(self, revision: int, number: int, key: bytes) -> _Change:
-        """Describe the record that `key` got at `revision`, and no longer has."""
-        data = self._get(history_key(key, revision))
-        place = _Place.HISTORY if data else _Place.NOWHERE
-        return _Change(revision, number, key, place, len(_encode(key, data)))
+    def _record(self, key: bytes, revision: int) -> bytes:
+        """The record that `key` got at `revision`, whether or not it still has it."""
+        # The history comes first, because finding nothing is the quickest read.
+        get = self._lookup.get
+        data = get(history_key(key, revision)) or get(_KEY + key)
+        assert data and RECORD.unpack_from(data)[1] == revision, (
+            f"the record of revision {revision} was swept too early"
+        )
+        return data
 
-    def _get(self, name: bytes) -> bytes:
-        """
-        The engine record `name`; empty if there is none.
+    def _keys(self) -> Iterator[Pair]:
+        """Yield the records of etcd's bucket `key`."""
+        before = number = 0
+        for revision, key, data in self._changes():
+            number = number + 1 if revision == before else 0
+            before = revision
+            name = revision_key(revision, number)
+            yield name if data else name + _DELETION_MARK, _encode(key, data)
 
-        Ask only for records that exist.  A view steps over all deleted records up to
-        the next existing one, which after a large deletion blocks the reactor.
-        """
-        return next(self._lookup.scan(name, name + b"\0"), (name, b""))[1]
-
-    def _bucket(self, name: bytes, order: Engine) -> Bucket:
+    def _bucket(self, name: bytes) -> Bucket:
         if name == KEYS:
-            return Bucket(
-                name,
-                lambda: ((key, one.length) for key, one in _by_revision(order)),
-                lambda: ((key, self._value(one)) for key, one in _by_revision(order)),
-            )
+            return Bucket(name, self._measure, lambda: _steps(self._keys()))
         sources: dict[bytes, Callable[[], Iterator[Pair]]] = {
             AUTH_BUCKET: partial(auth_pairs, self._accounts),
             ROLES_BUCKET: partial(role_pairs, self._view),
@@ -276,17 +252,7 @@ class EtcdSnapshot:
         }
         if name not in sources:
             return Bucket.of(name)
-        pairs = sources[name]
-        return Bucket(name, lambda: ((key, len(one)) for key, one in pairs()), pairs)
-
-    def _value(self, change: _Change) -> bytes:
-        """The record of `change`, encoded as etcd's `KeyValue`."""
-        key, data = change.key, b""
-        if change.place is _Place.CURRENT:
-            data = self._get(_KEY + key)
-        elif change.place is _Place.HISTORY:
-            data = self._get(history_key(key, change.revision))
-        return _encode(key, data)
+        return Bucket.reading(name, lambda: _steps(sources[name]()))
 
     def _meta(self) -> Iterator[Pair]:
         yield CONSISTENT_INDEX, _U64.pack(self.index)
@@ -300,35 +266,24 @@ class EtcdSnapshot:
             yield key[1:], encode_lease(lease_id, decode_lease(lease_id, data).ttl)
 
 
-def _by_revision(order: Engine) -> Iterator[tuple[bytes, _Change]]:
-    """
-    Yield each change in the temporary database `order`, in order of revisions, after
-    its key in etcd's file format (revision, sub-revision, and the mark of a deletion).
-    """
-    before, number = 0, 0
-    for position, details in order.scan(b"", _NOTE):
-        revision = _POSITION.unpack_from(position)[0]
-        place, length = _DETAILS.unpack(details)
-        number = number + 1 if revision == before else 0
-        before = revision
-        mark = b"t" if place == _Place.NOWHERE else b""
-        key = position[_POSITION.size :]
-        change = _Change(revision, number, key, _Place(place), length)
-        yield revision_key(revision, number) + mark, change
+def _steps(reads: Iterable[Pair | None]) -> Iterator[Pairs]:
+    """Group keys and values into short steps.  None is a read without a result."""
+    step: list[Pair] = []
+    count = size = 0
+    for pair in reads:
+        count += 1
+        if pair is not None:
+            step.append(pair)
+            size += len(pair[1])
+        if count >= STEP_RECORDS or size >= STEP_BYTES:
+            yield step
+            step, count, size = [], 0, 0
+    yield step
 
 
 def _encode(key: bytes, data: bytes) -> bytes:
     """Encode the record `data` of `key`, empty for a deletion, as etcd's `KeyValue`."""
     if not data:
         return encode_key_value(KeyValue(key)) if key else b""
-    record = decode_record(data)
-    return encode_key_value(
-        KeyValue(
-            key,
-            record.create_revision,
-            record.mod_revision,
-            record.version,
-            record.value,
-            record.lease,
-        )
-    )
+    create, mod, version, lease = RECORD.unpack_from(data)
+    return encode_fields(key, data[RECORD.size :], create, mod, version, lease)

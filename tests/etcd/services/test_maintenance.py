@@ -38,7 +38,6 @@ from kvdb.etcd.transactions.txn import Txn
 from kvdb.etcd.version import VERSION
 from kvdb.node.backup.online import MAX_BACKUPS
 from kvdb.store.commands import Compact, Delete, Put
-from kvdb.store.snapshots.etcd_snapshot import SORTED_KEYS
 from kvdb.store.store import Store
 from tests.etcd.calling import CALLER, Api, Stream, backend_of
 from tests.support.local_database import LocalDatabase
@@ -271,8 +270,10 @@ class TestSnapshot:
         monkeypatch: pytest.MonkeyPatch,
     ) -> None:
         """It is refused before it takes the space that the store needs."""
-        for number in range(SORTED_KEYS + 1):
+        for number in range(50):
             database.write(Put(b"%d" % number, b""))
+        # Only keys that are older than the history are sorted on disk.
+        database.write(Compact(database.store.revision))
         database.backups.room = lambda: -1
         monkeypatch.setattr("kvdb.store.snapshots.etcd_snapshot.UNCHECKED_BYTES", 100)
         call.received(SnapshotRequest())

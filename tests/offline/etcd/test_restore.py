@@ -244,8 +244,8 @@ def test_a_restore_uses_a_small_cache(restore, monkeypatch):
     assert set(sizes) == {rocks.BULK_CACHE_BYTES}
 
 
-def test_an_export_looks_up_only_records_that_exist(restore, tmp_path, monkeypatch):
-    """A lookup of a missing record steps over all deleted records that follow it."""
+def test_an_export_does_not_seek_single_records(restore, tmp_path, monkeypatch):
+    """A seek is slow, and steps over all deleted records that follow a missing one."""
     names = [b"%03d" % number for number in range(300)]
     keys = changes(
         *([(name, b"1")] for name in names),
@@ -254,18 +254,23 @@ def test_an_export_looks_up_only_records_that_exist(restore, tmp_path, monkeypat
     )
     assert status(restore(snapshot(key=keys, meta=compacted(150)))) == 0
     store = Store.open(real_disk().engines(f"{tmp_path}/1/store"))
-    missing, scan = [], rocks.RocksView.scan
+    sought, scan = [], rocks.RocksView.scan
 
     def counting(view, low, high):
-        if high == low + b"\0" and store.engine.get(low) is None:
-            missing.append(low)
+        if high == low + b"\0":
+            sought.append(low)
         return scan(view, low, high)
 
     monkeypatch.setattr(rocks.RocksView, "scan", counting)
     with closing(store), closing(store.open_etcd_snapshot(lambda: 1 << 30)) as export:
+        # Changes after the snapshot was opened must not show in it.
+        apply_now(store, Put(names[-1], b"later"), 1, 5)
+        apply_now(store, Compact(store.revision), 1, 5)
+        while store.compact_slice(100):
+            pass
         data = b"".join(export.pieces())
     assert list(BoltReader.open(BytesIO(data)).pairs(records.KEYS)) == keys
-    assert not missing
+    assert not sought
 
 
 def test_compaction_removes_all_of_the_history(restored):
@@ -365,18 +370,25 @@ def test_damaged_snapshots_leave_nothing(restore, tmp_path):
 
 
 @pytest.mark.slow
-def test_damaged_pages_without_a_checksum(tmp_path):
+def test_damaged_pages_without_a_checksum(tmp_path, monkeypatch):
     """A flipped bit in a page's header or first elements is refused, or harmless."""
 
     def verify(data):
         (tmp_path / "db").write_bytes(data)
         return run("snapshot", "verify", tmp_path / "db", "--skip-hash-check")
 
+    def tree_pages(data):
+        """The leaves and branches, without free pages and the root bucket."""
+        pages = range(2, len(data) // PAGE_BYTES - 1)
+        return [one for one in pages if data[one * PAGE_BYTES] == one]
+
+    monkeypatch.setattr("kvdb.bolt.writer.LEAF_BYTES", 3500)  # one page, as in etcd
     whole, chance = database(key=SOME), random.Random(0)
+    assert status(verify(whole)) == 0
     expected, refused = verify(whole).stdout, 0
     for _ in range(60):
         data = bytearray(whole)
-        page = chance.randrange(3, len(whole) // PAGE_BYTES)
+        page = chance.choice(tree_pages(whole))
         data[page * PAGE_BYTES + chance.randrange(48)] ^= 1 << chance.randrange(8)
         result = verify(data)
         refused += status(result)
@@ -384,7 +396,7 @@ def test_damaged_pages_without_a_checksum(tmp_path):
     assert refused > 40
     # The root of the bucket `key` comes before the one page of the bucket `meta`.
     data = bytearray(database(key=SOME, meta=compacted(1)))
-    root = len(data) // PAGE_BYTES - 2
+    root = tree_pages(data)[-2]
     struct.pack_into("<Q", data, root * PAGE_BYTES + 24, root)
     assert f"page {root}, at byte" in verify(data).stderr
     assert (
