@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from kvdb.etcd.calls import UNREAD_SECONDS
 from kvdb.etcd.errors import Code
 from kvdb.http.web_pages import Origins
 from kvdb.rest.context import RestSettings
@@ -105,3 +106,27 @@ def test_calls_are_counted(has_fast_path):
     assert {name: sum(one.counts) for name, one in ledger.durations()} == {put: 2}
     assert talk.protocol._plain_count == (3 if has_fast_path else 0)
     assert not talk.transport.disconnecting
+
+
+@pytest.mark.parametrize("has_fast_path", [True, False])
+@pytest.mark.parametrize("reads_again", [True, False])
+def test_a_long_range_that_nobody_reads_is_aborted(
+    has_fast_path, reads_again, monkeypatch
+):
+    """It holds a view of the store, which keeps the engine from deleting old files."""
+    monkeypatch.setattr("kvdb.queries.range_query.MAX_KEPT_BYTES", 1)
+    server = Server(RestSettings(has_fast_path=has_fast_path))
+    talk = server.connect()
+    talk.say(post("/v3/kv/put", PUT))
+    talk.say(post("/v3/kv/range", ALL))
+    talk.protocol.pauseProducing()
+    server.clock.pump([0, UNREAD_SECONDS - 1])
+    assert not talk.transport.disconnecting
+    if reads_again:
+        talk.protocol.resumeProducing()
+    server.clock.pump([0, 1])
+    assert talk.transport.value().endswith(b"\r\n0\r\n\r\n") == reads_again
+    assert talk.transport.disconnecting
+    talk.hang_up()
+    code = Code.OK if reads_again else Code.DEADLINE_EXCEEDED
+    assert talk.protocol.site.calls.ledger.counts["etcdserverpb.KV/Range", code] == 1

@@ -25,13 +25,14 @@ from typing import Any, Final
 from attrs import Factory, define, field
 from google.protobuf.message import Message
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.common.json_fields import JSON_DECODER
 from kvdb.etcd.calls import (
     ROTATE_KEY,
+    UNREAD_SECONDS,
     Caller,
     LongResponse,
     Pending,
@@ -573,14 +574,15 @@ class JsonStream:
 class LongBody:
     """
     Produces the JSON body of an HTTP response from a `LongResponse` (one too long to
-    hold in memory), converting one piece in each iteration of the event loop.
+    hold in memory), converting one piece in each iteration of the event loop.  The body
+    is aborted if its client reads nothing for `UNREAD_SECONDS`.
     """
 
     _turns: Turns
     _call: Call
     _response: LongResponse
     _sink: Sink | None = None
-    _full: bool = False
+    _unread_timeout: IDelayedCall | None = None  # set while the body is paused
     _object: JsonObject = field(factory=JsonObject)
 
     def begin(self, sink: Sink) -> Source:
@@ -595,7 +597,7 @@ class LongBody:
     def next_turn(self) -> None:
         """Send the next piece of the long response as JSON, or finish the body."""
         sink = self._sink
-        if self._full:
+        if self._unread_timeout is not None:
             return  # `resume` continues
         assert sink is not None, "sent before it began"
         try:
@@ -617,13 +619,27 @@ class LongBody:
         self._turns.wait(self)
 
     def pause(self) -> None:
-        self._full = True
+        if self._unread_timeout is None:
+            clock = self._turns.clock
+            self._unread_timeout = clock.callLater(UNREAD_SECONDS, self._abort_unread)
 
     def resume(self) -> None:
-        self._full = False
+        self._cancel_unread_timeout()
         self._turns.wait(self)
 
+    def _abort_unread(self) -> None:
+        assert self._sink is not None, "paused before it began"
+        self._call.ledger.limit_hits.hit(Limit.UNREAD_TIME)
+        self._call.end(Code.DEADLINE_EXCEEDED)
+        self._sink.abort()
+
+    def _cancel_unread_timeout(self) -> None:
+        timeout, self._unread_timeout = self._unread_timeout, None
+        if timeout is not None and timeout.active():
+            timeout.cancel()
+
     def stop(self) -> None:
+        self._cancel_unread_timeout()
         self._call.end(Code.CANCELLED)  # unless the body is complete or has failed
         self._turns.forget(self)
         self._response.close()
