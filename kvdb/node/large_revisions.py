@@ -222,6 +222,10 @@ class LargeRevisions:
         """The number of revisions that keep the engine from deleting old files."""
         return len(self._views)
 
+    def is_reading_before(self, revision: int) -> bool:
+        """Whether a watch is still getting a large revision older than `revision`."""
+        return any(large.revision < revision for large in self._views)
+
     def acquire(self, revision: int) -> LargeRevision:
         """
         Keep `revision`, whose events the caller has just found in the store, readable

@@ -96,12 +96,17 @@ class Compaction(PumpObserver):
     @ivar shipped_index: returns the last entry that continuous backup has stored, or
         None if that is off.
     @ivar space: says how much history the disks can keep.
+    @ivar is_watched_before: returns whether a watch is still getting a large revision
+        that is older than the given revision.
     """
 
     pump: Pump
     connected: Callable[[], Collection[int]]
     shipped_index: Callable[[], int | None] = lambda: None
     space: HistorySpace = field(kw_only=True)
+    is_watched_before: Callable[[int], bool] = field(
+        default=lambda _: False, kw_only=True
+    )
     _entries_since_flush: int = 0
     _flushing: bool = False
     _compacting: bool = False
@@ -152,6 +157,10 @@ class Compaction(PumpObserver):
         # Deletions are writes to the engine.  They must not be the reason why clients'
         # writes are slowed down, or why a flush begins that finds no space.
         if self.space.is_short or self.pump.store.engine.backlog >= SLOW_BACKLOG // 2:
+            return False
+        # Such a watch needs the compacted changes that follow, and would end without
+        # them.  The member only seems free, because it waits for the watch's client.
+        if self.is_watched_before(self.pump.store.history_start):
             return False
         self._free_slices += 1
         return self._sweep(SLICE_EVENTS, is_over)

@@ -2,10 +2,13 @@
 
 import pytest
 
+from kvdb.common.key_range import with_prefix
+from kvdb.database import Selection
 from kvdb.node.storage import compaction
 from kvdb.store.commands import Compact, Put
 from kvdb.store.engine.base import SLOW_BACKLOG
 from kvdb.store.store import Store
+from kvdb.store.transaction import PutKey, Transaction
 from tests.node.cluster import Cluster
 
 CHANGES = 60
@@ -60,3 +63,39 @@ def test_a_member_that_has_halted_sweeps_no_more(cluster):
     node.pump.halt("a test")
     cluster.run(1)
     assert not node.store.is_swept
+
+
+class SlowListener:
+    """A listener whose client stops reading in the middle of a large revision."""
+
+    def __init__(self, node):
+        self.keys, self.errors = [], []
+        self.watch = node.watches.watch(Selection(with_prefix(b"/"), False), None, self)
+
+    def changed(self, changes):
+        self.keys += [change.key for change in changes]
+
+    def changed_in_slices(self, changes):
+        self.watch.pause()
+        yield
+
+    def ended(self, error):
+        self.errors.append(error)
+
+
+def test_the_changes_after_a_large_revision_wait_for_its_watches(cluster, monkeypatch):
+    monkeypatch.setattr("kvdb.store.history.MAX_WHOLE_EVENTS", 1)
+    monkeypatch.setattr("kvdb.store.history.PART_EVENTS", 1)
+    node = cluster.leader()
+    listener = SlowListener(node)
+    large = Transaction(success=[PutKey(b"/a", b""), PutKey(b"/b", b"")])
+    cluster.result(node.write(large))
+    for key in b"/next", b"unwatched":
+        cluster.put(node, key, b"")
+    compact(cluster)
+    cluster.run(1)
+    assert node.store.swept_revision > 5  # by the ticks
+    listener.watch.resume()
+    cluster.run(0.3)
+    assert (listener.keys, listener.errors) == ([b"/next"], [])
+    assert node.store.is_swept
