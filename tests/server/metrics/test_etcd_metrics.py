@@ -4,12 +4,18 @@ import json
 import re
 import shutil
 import subprocess
+from base64 import b64encode
+from types import SimpleNamespace
 
 import grpc
 import pytest
 
+from kvdb.common.key_range import with_prefix
+from kvdb.database import Selection
 from kvdb.server.metrics.etcd_metrics import ETCD_METRICS
 from kvdb.server.metrics.table import COUNTER, METRICS
+from tests.server.metrics.test_exposition import samples
+from tests.server.nodes import STEADY, Nodes, with_nodes
 from tests.support import ROOT
 from tests.support.processes import PATIENCE, ask, until
 
@@ -48,6 +54,45 @@ def test_the_metrics_that_the_pages_name_exist():
     rows = METRICS + ETCD_METRICS
     names = {row.name + "_total" * (row.kind == COUNTER) for row in rows}
     assert names == set(re.findall(r"`((?:kvdb|etcd|grpc_server)_\w+)`", page))
+
+
+@with_nodes(1, (*STEADY, "--etcd-metrics"))
+async def test_the_values_of_the_names_that_dashboards_chart(nodes: Nodes) -> None:
+    async def call(path, **fields):
+        body = json.dumps(fields).encode()
+        status, answer, _ = await nodes.ask("POST", 1, f"/v3/{path}", body)
+        assert status == 200
+        return json.loads(answer)
+
+    node = nodes.running[1].node_service.node
+    first = node.store.revision
+    listener = SimpleNamespace(changed=lambda _: None, ended=lambda _: None)
+    node.watches.watch(Selection(with_prefix(b"/"), False), None, listener)
+    node.watches.watch(Selection(with_prefix(b"/"), False), None, listener).pause()
+    a, b, c = (b64encode(key).decode() for key in (b"/a", b"/b", b"/c"))
+    await call("kv/put", key=a)
+    await call("kv/txn", success=[{"request_put": {"key": key}} for key in (b, c)])
+    await nodes.ask("PUT", 1, "/d", b"v")
+    await call("kv/deleterange", key=a, range_end=c)
+    await call("kv/compaction", revision=first + 1)
+    await nodes.ask("GET", 1, "/d")
+    await nodes.ask("GET", 1, "/_/kv")
+    member = int((await call("kv/range", key=c))["header"]["member_id"])
+    expected = {
+        f"etcd_server_id{{server_id={member:x}}}": 1,
+        "etcd_server_is_learner{}": 0,
+        "etcd_mvcc_put_total{}": 4,
+        "etcd_mvcc_delete_total{}": 2,
+        "etcd_mvcc_range_total{}": 3,
+        "etcd_mvcc_txn_total{}": 1,
+        "etcd_debugging_mvcc_current_revision{}": first + 4,
+        "etcd_debugging_mvcc_compact_revision{}": first + 1,
+        "etcd_debugging_mvcc_watcher_total{}": 2,
+        "etcd_debugging_mvcc_slow_watcher_total{}": 1,
+        "etcd_debugging_mvcc_events_total{}": 6,
+    }
+    found = samples((await nodes.ask("GET", 1, "/metrics"))[1])
+    assert {name: found.get(name) for name in expected} == expected
 
 
 @pytest.mark.slow
