@@ -14,6 +14,7 @@ with `calls`.
     trust                         what the two implementations of TLS share
     lookups, resolver,            host names, and the choice among their addresses
     address_order
+    link_speed                    whether compressed responses pay
     addresses, events, gateway    URLs, Server-Sent Events, and etcd's JSON API
     loop_reactor                  a reactor's timers on an asyncio event loop
     memory_connection             the connections of fake clusters

@@ -32,6 +32,7 @@ from kvdb.client.network.exchange import (
     NoResponse,
     raise_if_from_handler,
 )
+from kvdb.client.network.link_speed import LinkSpeed
 from kvdb.client.network.lookups import Lookups, Outcome, TooManyLookups
 
 if TYPE_CHECKING:
@@ -123,7 +124,7 @@ class Connection:
 
 class Route:
     """
-    The idle connections to one endpoint, and the order of its addresses.
+    The idle connections to one endpoint, the order of its addresses, and its speed.
 
     @ivar generation: grows when a member is left.  A connection of an earlier one may
         lead to that member, and is not used again.
@@ -133,6 +134,7 @@ class Route:
         """@raise NoResponse: the URL `endpoint` is invalid."""
         self.origin = _origin(endpoint)
         self.order = AddressOrder()
+        self.speed = LinkSpeed(self.origin.host)
         self.is_closed = False
         self.generation = 0
         self._idle: list[Connection] = []

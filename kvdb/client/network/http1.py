@@ -30,9 +30,12 @@ MAX_RESPONSE_HEADERS: Final = 1000
 _STATUS: Final = re.compile(r"(HTTP/\d\.\d) (\d{3})\b")
 
 
-def encoded(request: HTTPRequest, host: str, headers: Mapping[str, str]) -> bytes:
+def encoded(
+    request: HTTPRequest, host: str, headers: Mapping[str, str], wants_gzip: bool = True
+) -> bytes:
     """Return the bytes of `request` to `host`, with the client's own `headers`."""
-    fields = {"Host": host, "Accept-Encoding": "gzip", **headers, **request.headers}
+    coding = "gzip" if wants_gzip else "identity"
+    fields = {"Host": host, "Accept-Encoding": coding, **headers, **request.headers}
     if request.body or request.method in ("PUT", "POST"):
         fields["Content-Length"] = str(len(request.body))
     lines = "".join([f"{name}: {value}\r\n" for name, value in fields.items()])

@@ -36,6 +36,7 @@ from kvdb.client.network.exchange import (
     Transport,
     raise_if_from_handler,
 )
+from kvdb.client.network.link_speed import LinkSpeed
 
 if TYPE_CHECKING:
     from kvdb.client.tls import TLS
@@ -191,10 +192,11 @@ class SocketTransport(Transport):
         unread, is_handed_on = bytearray(), False
         try:
             yield _SENDING
-            data = http1.encoded(request, route.origin.authority, self.headers)
+            host, speed = route.origin.authority, route.speed
+            data = http1.encoded(request, host, self.headers, not speed.is_fast)
             parser = http1.parse(endpoint, unread, is_stream)
             response, is_reusable = yield from _converse(
-                connection, data, parser, unread
+                connection, data, parser, unread, speed
             )
             if is_stream and response.status == 200:
                 is_handed_on = True
@@ -217,14 +219,17 @@ def _converse(
     request: bytes,
     parser: Generator[HTTPResponse | None],
     unread: bytearray,
+    speed: LinkSpeed,
 ) -> Generator[Wanted, None, tuple[HTTPResponse, bool]]:
     """
     Send `request`, and receive into `unread` until `parser` has taken a response out of
-    it.  Return the response, and whether the connection is reusable.
+    it.  Tell `speed` how fast that was.  Return the response, and whether the
+    connection is reusable.
     """
     descriptor = connection.socket.fileno()
     unsent = memoryview(request)
     can_send = True
+    received, begun = 0, 0.0
     while True:
         try:
             while unsent and can_send:
@@ -237,7 +242,12 @@ def _converse(
             can_send = False
         events = POLLIN | POLLOUT if unsent and can_send else POLLIN
         yield ((descriptor, events),), NEVER
+        if not received:
+            begun = now()
+        received -= len(unread)
         connection.receive(unread)
+        received += len(unread)
         if (response := next(parser)) is not None:
+            speed.record(received, now() - begun)
             is_closing = response.headers.get("connection", "").lower() == "close"
             return response, not (unsent or unread or is_closing)
