@@ -58,6 +58,9 @@ _PART_BYTES: Final = 128 << 10
 """The bytes of keys and records that a list reads at once.  The last part may be read
 beyond the end of the page, so parts are much smaller than a page."""
 
+_ENCODED_SLICE_BYTES: Final = 32 << 10
+"""The bytes of JSON after which the encoding of a page may pause."""
+
 _PAGE_PARAMETERS: Final = ("start", "limit", "keys_only", "reverse", "delimiter")
 """The query parameters of `GET /_/kv` that shape a page of keys, and so cannot be
 combined with `count_only`, which returns only the number of keys."""
@@ -108,7 +111,7 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
         # For speed, the usual list reads the store directly, without opening a view.
         revision = context.database.store.revision
         page = _read_now(context, wanted, limit, keys_only)
-        return _page_response(revision, page, keys_only)
+        return (yield from _page_response(context, revision, page, keys_only))
     view = _open(context, revision)
     try:
         if count_only:
@@ -123,9 +126,9 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
         else:
             read = _read_last if reverse else _read_first
             page = yield from read(context, view, wanted, limit, keys_only)
-        return _page_response(view.revision, page, keys_only)
     finally:
         view.close()
+    return (yield from _page_response(context, view.revision, page, keys_only))
 
 
 def _open(context: Context, revision: int | None) -> RangeView:
@@ -288,8 +291,19 @@ def _range_of(prefix: bytes, start: bytes | None, reverse: bool) -> KeyRange:
     return KeyRange(prefix, max(prefix, high))
 
 
-def _page_response(revision: int, page: _Page, keys_only: bool) -> Response:
-    keys = [encoded_record(key, record, keys_only) for key, record in page.entries]
+def _page_response(
+    context: Context, revision: int, page: _Page, keys_only: bool
+) -> Steps[Response]:
+    """Encode a page as JSON.  A long one pauses so that other work can run."""
+    keys = []
+    size = 0
+    for key, record in page.entries:
+        if size >= _ENCODED_SLICE_BYTES:
+            size = 0
+            yield context.turns.turn()
+        encoded = encoded_record(key, record, keys_only)
+        keys.append(encoded)
+        size += len(encoded)
     fields: dict[str, Any] = {}
     if page.prefixes is not None:
         fields["prefixes"] = [
