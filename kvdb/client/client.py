@@ -638,9 +638,9 @@ class Client(LeaseCalls, ClusterCalls):
         @raise NotFound: a lease has ended; nothing was done.
         @raise OutcomeUnknown: the transaction may have been applied, or may yet be.
         """
-        from kvdb.client.txn import document_of
+        from kvdb.client.txn import Encoded
 
-        document = document_of(compares, then, otherwise)
+        document = Encoded(compares, then, otherwise)
         return await self.txn_json(document, idempotency_key=idempotency_key)
 
     async def txn_json(
@@ -651,11 +651,16 @@ class Client(LeaseCalls, ClusterCalls):
 
         @raise BadRequest: the transaction is invalid.
         """
+        from kvdb.client.txn import Encoded
+
         if not isinstance(document, Mapping):
             raise TypeError(f"document: requires a dict, not {type(document).__name__}")
-        # Escapes would triple the size of text.  Only lone surrogates still need them.
-        text = json.dumps(dict(document), ensure_ascii=False)
-        body = text.encode(errors="backslashreplace")
+        if isinstance(document, Encoded):
+            body = document.body
+        else:
+            # Escapes would triple the size of text.  Only lone surrogates need them.
+            text = json.dumps(dict(document), ensure_ascii=False)
+            body = text.encode(errors="backslashreplace")
         kind = {"Content-Type": "application/json"}
         request = HTTPRequest("POST", "/_/txn", body, kind)
         response = await self._calls.write(request, idempotency_key)

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from attrs import field, frozen
@@ -32,6 +32,8 @@ __all__ = ["RELATIONS", "Compare", "Delete", "Get", "Operation", "Put", "documen
 
 RELATIONS: Final = ("equal", "not_equal", "greater", "less")
 """The values that the `relation` of a `Compare` can have."""
+
+_LONG_BASE64: Final = 512
 
 _quoted: Final = json.JSONEncoder(ensure_ascii=False).encode
 
@@ -118,6 +120,51 @@ def document_of(
         "then": [_operation_fields(one) for one in _items("then", then)],
         "else": [_operation_fields(one) for one in _items("otherwise", otherwise)],
     }
+
+
+class Encoded(Mapping[str, Any]):
+    """
+    The document of a transaction together with the body of its request, so that
+    `Client.txn_json` can send it at once.
+    """
+
+    def __init__(
+        self,
+        compares: Iterable[Compare],
+        then: Iterable[Operation],
+        otherwise: Iterable[Operation],
+    ) -> None:
+        """@raise TypeError, ValueError: an argument is invalid."""
+        self._document = document_of(compares, then, otherwise)
+        lists = map(_list_json, self._document.values())
+        text = '{{"if": {}, "then": {}, "else": {}}}'.format(*lists)
+        self.body = text.encode()
+
+    def __getitem__(self, name: str) -> Any:
+        return self._document[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._document)
+
+    def __len__(self) -> int:
+        return len(self._document)
+
+
+def _list_json(items: list[dict[str, Any]]) -> str:
+    """
+    Return the JSON of compares or operations.  Long Base64 bypasses the encoder, whose
+    search for characters to escape takes several times as long as Base64 itself.
+    """
+    if all(len(one.get("value_base64", "")) < _LONG_BASE64 for one in items):
+        return _quoted(items)
+    return f"[{', '.join(map(_item_json, items))}]"
+
+
+def _item_json(item: dict[str, Any]) -> str:
+    others = dict(item)
+    if (value := others.pop("value_base64", None)) is None:
+        return _quoted(item)
+    return f'{_quoted(others)[:-1]}, "value_base64": "{value}"}}'
 
 
 def _items(name: str, items: Any) -> list[Any]:

@@ -19,6 +19,7 @@ Begin with `key_source`, and then read `importer`.
 
     key_differences   compares a source with the keys of a cluster
     import_target     reads those keys, and tries the cluster's limits
+    overlap           a request that is in flight while the transfer works
     sorted_keys       sorts more keys than fit in memory
     gateway_calls     long values and leases, through etcd's API of the cluster
     caller            what this package needs from the program that uses it

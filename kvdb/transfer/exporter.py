@@ -4,7 +4,8 @@ Writes the keys of a source, such as the cluster, as JSON Lines.
 Rules:
 
 * All keys are those of one revision.
-* Only one page of keys is in memory, and pages are bounded in bytes.
+* At most two pages of keys are in memory: one is written while the next is fetched.
+  Pages are bounded in bytes.
 * An export that fails lacks its last line, so that `import` refuses it.
 """
 
@@ -13,26 +14,38 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from attrs import frozen
 
 from kvdb.client.client import MAX_PAGE_KEYS, Client
-from kvdb.client.errors import Compacted
+from kvdb.client.errors import Compacted, Unavailable
 from kvdb.client.model import Page
 from kvdb.common.escaping import json_escape, printable
 from kvdb.transfer.caller import Caller
 from kvdb.transfer.formats.json_lines import END_FIELDS, header_fields, key_line
 from kvdb.transfer.key_source import KeySource, SourceKey, SourcePage
+from kvdb.transfer.overlap import InFlight
+
+BLOCKED_SECONDS: Final = 0.25
+"""
+If `export` takes longer to write a page, as into a pager, the request for the next page
+is not to blame for running out of time, and is repeated.
+"""
 
 
 @frozen(slots=True)
 class ClusterSource:
-    """The keys of the cluster as of a revision, by default the current one."""
+    """
+    The keys of the cluster as of a revision, by default the current one.
+
+    @ivar _seconds: reads the clock by which the client's calls run out of time.
+    """
 
     _client: Client
     _revision: int | None
     _stale: bool = False
+    _seconds: Callable[[], float] = lambda: 0.0
 
     async def pages(self, prefix: bytes) -> AsyncIterator[SourcePage]:
         """
@@ -43,13 +56,28 @@ class ClusterSource:
         read = partial(
             self._client.pages, prefix, page_keys=MAX_PAGE_KEYS, stale=self._stale
         )
-        first = await anext(read(revision=self._revision))
-        yield _source_page(first)
-        if first.next is None:
-            return
+        page = first = await anext(read(revision=self._revision))
+        seconds = self._seconds
+
+        async def page_at(start: bytes) -> Page[bytes]:
+            return await anext(read(start=start, revision=first.revision))
+
         try:
-            async for page in read(start=first.next, revision=first.revision):
-                yield _source_page(page)
+            while (start := page.next) is not None:
+                ahead, begun = InFlight(page_at(start)), seconds()
+                try:
+                    yield _source_page(page)
+                except BaseException:
+                    ahead.abandon()
+                    raise
+                was_blocked = seconds() - begun > BLOCKED_SECONDS
+                try:
+                    page = await ahead.result()
+                except Unavailable:
+                    if not was_blocked:
+                        raise
+                    page = await page_at(start)
+            yield _source_page(page)
         except Compacted as error:
             raise Compacted(
                 f"revision {first.revision} was compacted during the export, which is"

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
+from typing import Final
 
-from attrs import frozen
+from attrs import define, field, frozen
 
 from kvdb.client import txn
 from kvdb.client.client import MAX_PAGE_KEYS, Client
@@ -15,6 +17,15 @@ from kvdb.transfer.gateway_calls import try_long_value
 from kvdb.transfer.key_differences import Difference, next_or_none
 from kvdb.transfer.key_source import SourceKey
 from kvdb.transfer.writer import MAX_WRITE_BYTES, Batch
+
+MAX_LOOKUP_BYTES: Final = 768 << 10
+"""
+The most bytes of a source's keys and values that `import` compares with one page of the
+cluster's keys.  It is less than a page, so that values may have been longer there.
+"""
+
+_MIN_LISTED_KEYS: Final = 4
+"""Fewer keys are read singly, since a page may hold other keys with long values."""
 
 
 @frozen(slots=True)
@@ -51,29 +62,17 @@ class ImportTarget:
         self, source: AsyncIterator[SourceKey]
     ) -> AsyncIterator[Difference]:
         """
-        Compare each key of `source` with the cluster's, without listing the cluster's
-        keys.  Surplus keys cannot be found in this way.
+        Compare each key of `source`, which is in byte order, with the cluster's.  Not
+        all of the cluster's keys are read, so surplus keys cannot be found in this way.
         """
-        batch: Batch[SourceKey] = Batch()
+        lookup = _Lookup(self._client)
+        batch: Batch[SourceKey] = Batch(MAX_PAGE_KEYS, MAX_LOOKUP_BYTES)
         async for entry in source:
-            for difference in await self._compare(batch.add(entry)):
-                yield difference
-        for difference in await self._compare(batch.take()):
+            if entries := batch.add(entry):
+                async for difference in lookup.compare(entries):
+                    yield difference
+        async for difference in lookup.compare(batch.take()):
             yield difference
-
-    async def _compare(self, entries: Sequence[SourceKey]) -> list[Difference]:
-        found: list[object] = [None] * len(entries)
-        if entries and all(one.key for one in entries):
-            gets = [txn.Get(one.key) for one in entries]
-            with suppress(BadRequest):  # a key is too long; the writer finds out which
-                found = list((await self._client.txn([], gets)).results)
-            for index, get in enumerate(gets):
-                if isinstance(found[index], Omitted):  # the response was full
-                    [found[index]] = (await self._client.txn([], [get])).results
-        return [
-            Difference(one.key, one, here if isinstance(here, KeyValue) else None)
-            for one, here in zip(entries, found, strict=True)
-        ]
 
     async def refusal(self, entry: SourceKey) -> str | None:
         """
@@ -101,6 +100,61 @@ class ImportTarget:
             await self._client.txn([], [], [txn.Put(key, b"x" * length)])
         except BadRequest:
             await try_long_value(self._client, key, length)
+
+
+@define(slots=True)
+class _Lookup:
+    """
+    Reads the cluster's records of given keys: from one page of a list as far as that
+    reaches, since a page costs far less than a get for each key, and the rest by gets.
+    """
+
+    _client: Client
+    _may_list: bool = field(default=True, init=False)
+
+    async def compare(self, entries: Sequence[SourceKey]) -> AsyncIterator[Difference]:
+        """Compare `entries`, which are in byte order, with the cluster's keys."""
+        page = await self._page(entries)
+        listed = {} if page is None else {one.key: one for one in page.entries}
+        rest: Batch[SourceKey] = Batch()
+        for one in entries:
+            if page is not None and (page.next is None or one.key < page.next):
+                yield Difference(one.key, one, listed.get(one.key))
+            else:
+                for difference in await self._get(rest.add(one)):
+                    yield difference
+        for difference in await self._get(rest.take()):
+            yield difference
+
+    async def _page(self, entries: Sequence[SourceKey]) -> Page[bytes] | None:
+        """Return the page that begins at the first of `entries`, if it can be had."""
+        if not self._may_list or len(entries) < _MIN_LISTED_KEYS:
+            return None
+        first = entries[0].key
+        prefix = os.path.commonprefix([first, entries[-1].key])  # noqa: RUF071
+        pages = self._client.pages(prefix, start=first or None, page_keys=len(entries))
+        try:
+            return await anext(pages)
+        except (Forbidden, Unauthorized):
+            # A user needs permissions only for the keys that the source has.
+            self._may_list = False
+        except BadRequest:
+            pass  # the first key is too long, as a key or for a URL
+        return None
+
+    async def _get(self, entries: Sequence[SourceKey]) -> list[Difference]:
+        found: list[object] = [None] * len(entries)
+        if entries and all(one.key for one in entries):
+            gets = [txn.Get(one.key) for one in entries]
+            with suppress(BadRequest):  # a key is too long; the writer finds out which
+                found = list((await self._client.txn([], gets)).results)
+            for index, get in enumerate(gets):
+                if isinstance(found[index], Omitted):  # the response was full
+                    [found[index]] = (await self._client.txn([], [get])).results
+        return [
+            Difference(one.key, one, here if isinstance(here, KeyValue) else None)
+            for one, here in zip(entries, found, strict=True)
+        ]
 
 
 async def _entries(

@@ -219,7 +219,7 @@ async def run_import(
         await _advance(caller, first.revision)
     with sorted_keys() as surplus:
         writer = Writer(caller.client, UNLESS_LEASED, done.count_write)
-        await _write(writer, changes, surplus)
+        await writer.write_stream(_writes(changes, surplus))
         if listing is not None:
             rules = surplus_rules(listing.revision)
             deleter = Writer(caller.client, rules, done.count_deletion)
@@ -297,17 +297,16 @@ async def _preview(
             done.written += 1
 
 
-async def _write(
-    writer: Writer, changes: AsyncIterator[Difference], to_delete: SortedKeys
-) -> None:
-    """Write the missing and changed keys, and add the surplus ones to `to_delete`."""
+async def _writes(
+    changes: AsyncIterator[Difference], to_delete: SortedKeys
+) -> AsyncIterator[Step]:
+    """Yield writes of missing and changed keys, and add surplus ones to `to_delete`."""
     async for change in changes:
         if change.source is None:
             to_delete.put(SourceKey(change.key, b"", False))
         else:
             revision = 0 if change.target is None else change.target.revision
-            await writer.add(Step(change.key, change.source.value, revision))
-    await writer.flush()
+            yield Step(change.key, change.source.value, revision)
 
 
 async def _advance(caller: Caller, of_source: int) -> None:

@@ -13,13 +13,14 @@ Rules:
 * Steps share a transaction, so that they use few revisions of the history.  It is
   bounded in keys and bytes; a longer value is written alone.
 * A transaction that fails is split in halves, so one key never holds back the others.
+* One transaction is in flight at a time, so keys are written in their order.
 * A value that either of the cluster's two APIs accepts is written.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Final, Generic, TypeVar
@@ -31,6 +32,7 @@ from kvdb.client.client import Client
 from kvdb.client.errors import BadRequest, ClientError, Conflict, NotFound, Refused
 from kvdb.transfer.gateway_calls import put_long_value
 from kvdb.transfer.key_source import SourceKey
+from kvdb.transfer.overlap import InFlight
 
 MAX_WRITE_KEYS: Final = 100
 """The most keys, and the most conditions, per transaction.  Members accept 128."""
@@ -194,18 +196,17 @@ Item = TypeVar("Item", SourceKey, Step)
 
 @define(slots=True)
 class Batch(Generic[Item]):
-    """Collects keys until they fill a transaction of at most `max_keys` keys."""
+    """Collects keys for one request, up to `max_keys` keys and `max_bytes` bytes."""
 
     max_keys: int = MAX_WRITE_KEYS
+    max_bytes: int = MAX_WRITE_BYTES
     _entries: list[Item] = field(factory=list, init=False)
     _size: int = field(default=0, init=False)
 
     def add(self, entry: Item) -> Sequence[Item]:
         """Add a key.  If it does not fit, take and return the keys before it."""
         fits = len(self._entries) < self.max_keys
-        full = (
-            () if fits and self._size + entry.size <= MAX_WRITE_BYTES else self.take()
-        )
+        full = () if fits and self._size + entry.size <= self.max_bytes else self.take()
         self._entries.append(entry)
         self._size += entry.size
         return full
@@ -249,6 +250,36 @@ class Writer:
         if count := await self.flush():
             progress(count)
 
+    async def write_stream(self, steps: AsyncIterator[Step]) -> None:
+        """Apply `steps`, and prepare each transaction while the last is in flight."""
+        last: InFlight[None] | None = None
+        try:
+            async for batch in self._batches(steps):
+                prepared = self._transaction(batch) if _share(batch) else None
+                earlier, last = last, None
+                if earlier is not None:
+                    await earlier.result()
+                last = InFlight(self._write_or_split(batch, prepared))
+        except ClientError:
+            # The source has failed, which is no reason to leave a write in doubt.
+            if last is not None:
+                await last.result()
+            raise
+        except BaseException:
+            if last is not None:
+                last.abandon()
+            raise
+        if last is not None:
+            await last.result()
+
+    async def _batches(
+        self, steps: AsyncIterator[Step]
+    ) -> AsyncIterator[Sequence[Step]]:
+        async for step in steps:
+            if batch := self._batch.add(step):
+                yield batch
+        yield self._batch.take()
+
     async def add(self, step: Step) -> int:
         """
         Add a step to the next transaction.  If it does not fit, apply the steps before
@@ -264,10 +295,12 @@ class Writer:
         await self._write_or_split(steps)
         return len(steps)
 
-    async def _write_or_split(self, steps: Sequence[Step]) -> None:
+    async def _write_or_split(
+        self, steps: Sequence[Step], prepared: txn.Encoded | None = None
+    ) -> None:
         if not steps:
             return
-        failure, error = await self._attempt(steps)
+        failure, error = await self._attempt(steps, prepared)
         if failure is not None and len(steps) > 1:
             half = len(steps) // 2
             await self._write_or_split(steps[:half])
@@ -281,7 +314,7 @@ class Writer:
             self._report(outcome)
 
     async def _attempt(
-        self, steps: Sequence[Step]
+        self, steps: Sequence[Step], prepared: txn.Encoded | None
     ) -> tuple[Fate | None, ClientError | None]:
         """Apply all of `steps`, or apply none and return the fate and the refusal."""
         if not all(step.key for step in steps):
@@ -289,7 +322,11 @@ class Writer:
             why = "the key is empty without its prefix"
             return Fate.REFUSED, BadRequest(why, hint=hint)
         try:
-            is_applied = await self._apply(steps)
+            if _share(steps):
+                transaction = prepared or self._transaction(steps)
+                is_applied = (await self._client.txn_json(transaction)).succeeded
+            else:
+                is_applied = await self._apply_alone(steps[0])
         except Conflict as error:
             return Fate.CONFLICT, error
         except NotFound as error:
@@ -298,21 +335,25 @@ class Writer:
             return Fate.REFUSED, error
         return None if is_applied else Fate.CONFLICT, None
 
-    async def _apply(self, steps: Sequence[Step]) -> bool:
-        """Apply `steps` if their conditions hold, and return whether they did."""
-        client, rules, first = self._client, self._rules, steps[0]
-        conditions = [one for step in steps for one in rules.conditions(step)]
-        if len(steps) > 1 or first.value is None:
-            return (await client.txn(conditions, map(_operation, steps))).succeeded
+    def _transaction(self, steps: Sequence[Step]) -> txn.Encoded:
+        conditions = [one for step in steps for one in self._rules.conditions(step)]
+        return txn.Encoded(conditions, map(_operation, steps), ())
+
+    async def _apply_alone(self, step: Step) -> bool:
+        """Apply `step` if its conditions hold, and return whether they did."""
+        client, rules = self._client, self._rules
+        conditions = rules.conditions(step)
+        if step.value is None:
+            return (await client.txn(conditions, [_operation(step)])).succeeded
         if rules.need_transaction:
             # Escapes in a transaction's JSON can make a long value too long.
             with suppress(BadRequest):
-                return (await client.txn(conditions, [_operation(first)])).succeeded
+                return (await client.txn(conditions, [_operation(step)])).succeeded
             # The put's own refusal says best what else is wrong with the key.
             with suppress(BadRequest):
                 if not (await client.txn(conditions, [])).succeeded:
                     return False
-        await self._put(first, first.value)
+        await self._put(step, step.value)
         return True
 
     async def _put(self, step: Step, value: bytes) -> None:
@@ -323,6 +364,11 @@ class Writer:
             if error.status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
                 raise
             await put_long_value(self._client, key, value, step.lease, revision)
+
+
+def _share(steps: Sequence[Step]) -> bool:
+    """Whether `steps` are several that can be sent as one transaction."""
+    return len(steps) > 1 and all(step.key for step in steps)
 
 
 def _operation(step: Step) -> txn.Operation:

@@ -91,7 +91,9 @@ def export_keys(
             at = revision
             if time_ms is not None and backup is None:
                 at = await revision_by_time(session, time_ms, stale)
-            source: KeySource = ClusterSource(session.client, at, stale)
+            source: KeySource = ClusterSource(
+                session.client, at, stale, session.reactor.seconds
+            )
             if backup is not None:
                 # Imported here, because it loads RocksDB.
                 from kvdb.offline.remains import has_store

@@ -101,7 +101,10 @@ def test_the_lines_of_an_export(shell):
 
 
 def after_the_first_page(shell, monkeypatch, action):
-    """Make `export` read a key at a time, and await `action` after the first one."""
+    """
+    Make `export` read a key at a time, and await `action` after it has written the
+    first one.  It has asked for the second by then.
+    """
     actions = [action]
 
     async def sleep(session, seconds):
@@ -113,12 +116,12 @@ def after_the_first_page(shell, monkeypatch, action):
 
 
 def test_an_export_shows_one_revision(shell, monkeypatch):
-    put(shell, {"/a": "1", "/b": "2"})
+    put(shell, {"/0": "0", "/a": "1", "/b": "2"})
     before = shell.run("export")
     after_the_first_page(shell, monkeypatch, lambda client: client.put("/b", "new"))
     assert shell.run("export") == before
     assert shell.run("export") != before
-    assert shell.run("export", "--revision", "3") == before
+    assert shell.run("export", "--revision", "4") == before
 
 
 def test_a_compaction_during_the_export_keeps_the_old_file(
@@ -127,12 +130,12 @@ def test_a_compaction_during_the_export_keeps_the_old_file(
     async def compact(client):
         await client.compact(await client.put("/c", "3"))
 
-    put(shell, {"/a": "1", "/b": "2"})
-    assert shell.run("export", "-o", "out") == (0, b"out: 2 keys at revision 3\n")
+    put(shell, {"/0": "0", "/a": "1", "/b": "2"})
+    assert shell.run("export", "-o", "out") == (0, b"out: 3 keys at revision 4\n")
     before = (tmp_path / "out").read_bytes()
     after_the_first_page(shell, monkeypatch, compact)
     assert shell.run("export", "-o", "out") == (4, b"")
-    assert "revision 3 was compacted during the export" in shell.error
+    assert "revision 4 was compacted during the export" in shell.error
     assert (os.listdir(), (tmp_path / "out").read_bytes()) == (["out"], before)
     assert shell.run("export", "--revision", "2") == (4, b"")
 

@@ -161,8 +161,8 @@ def test_an_interrupted_rollback_can_be_repeated(shell, monkeypatch):
     bad = apply(shell, *map(Delete, keys))
     attempt = Writer._attempt
 
-    async def fail_after_it(writer, steps):
-        result = await attempt(writer, steps)
+    async def fail_after_it(*arguments):
+        result = await attempt(*arguments)
         for node in (1, 2):
             shell.cluster.members[node].stop()
         return result
