@@ -26,14 +26,17 @@ from attrs import field, frozen
 from kvdb.client import arguments
 from kvdb.client.arguments import Bytes, key_of, prefix_of, value_bytes
 from kvdb.client.network.addresses import Key
-from kvdb.common.json_fields import text_field
+from kvdb.common.json_fields import (
+    LONG_FIELD_BYTES,
+    added_by_escapes,
+    encoded_field,
+    text_field,
+)
 
 __all__ = ["RELATIONS", "Compare", "Delete", "Get", "Operation", "Put", "document_of"]
 
 RELATIONS: Final = ("equal", "not_equal", "greater", "less")
 """The values that the `relation` of a `Compare` can have."""
-
-_LONG_BASE64: Final = 512
 
 _quoted: Final = json.JSONEncoder(ensure_ascii=False).encode
 
@@ -137,8 +140,7 @@ class Encoded(Mapping[str, Any]):
         """@raise TypeError, ValueError: an argument is invalid."""
         self._document = document_of(compares, then, otherwise)
         lists = map(_list_json, self._document.values())
-        text = '{{"if": {}, "then": {}, "else": {}}}'.format(*lists)
-        self.body = text.encode()
+        self.body = b'{"if": %b, "then": %b, "else": %b}' % tuple(lists)
 
     def __getitem__(self, name: str) -> Any:
         return self._document[name]
@@ -150,21 +152,26 @@ class Encoded(Mapping[str, Any]):
         return len(self._document)
 
 
-def _list_json(items: list[dict[str, Any]]) -> str:
+def _list_json(items: list[dict[str, Any]]) -> bytes:
     """
-    Return the JSON of compares or operations.  Long Base64 bypasses the encoder, whose
-    search for characters to escape takes several times as long as Base64 itself.
+    Return the JSON of compares or operations.  Long values bypass the encoder, whose
+    search for characters to escape would take longer than all other work on them.
     """
-    if all(len(one.get("value_base64", "")) < _LONG_BASE64 for one in items):
-        return _quoted(items)
-    return f"[{', '.join(map(_item_json, items))}]"
+    values = (one.get("value") or one.get("value_base64", "") for one in items)
+    if max(map(len, values), default=0) < LONG_FIELD_BYTES:
+        return _quoted(items).encode()
+    return b"[%b]" % b", ".join(map(_item_json, items))
 
 
-def _item_json(item: dict[str, Any]) -> str:
+def _item_json(item: dict[str, Any]) -> bytes:
     others = dict(item)
-    if (value := others.pop("value_base64", None)) is None:
-        return _quoted(item)
-    return f'{_quoted(others)[:-1]}, "value_base64": "{value}"}}'
+    if "value" in item:
+        value = encoded_field(b"value", others.pop("value").encode())
+    elif "value_base64" in item:
+        value = b'"value_base64": "%b"' % others.pop("value_base64").encode()
+    else:
+        return _quoted(item).encode()
+    return b"%b, %b}" % (_quoted(others)[:-1].encode(), value)
 
 
 def _items(name: str, items: Any) -> list[Any]:
@@ -179,10 +186,8 @@ def _field(name: str, data: bytes) -> dict[str, str]:
     limit on a body allows for Base64, but JSON takes six bytes for a control character.
     """
     field = text_field(name, data)
-    if (text := field.get(name)) is not None:
-        added_by_escapes = len(_quoted(text)) - len(text) - len('""')
-        if added_by_escapes > len(data) // 3 + len("_base64"):
-            return {f"{name}_base64": b64encode(data).decode("ascii")}
+    if name in field and added_by_escapes(data) > len(data) // 3 + len("_base64"):
+        return {f"{name}_base64": b64encode(data).decode("ascii")}
     return field
 
 

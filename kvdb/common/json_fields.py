@@ -66,10 +66,51 @@ def text_field(name: str, data: bytes) -> dict[str, str]:
 
 _quoted: Final = json.JSONEncoder(ensure_ascii=False).encode
 
+_SHORT_ESCAPES: Final = {
+    b"\\": rb"\\",  # first, since the others add backslashes
+    b'"': rb"\"",
+    b"\n": rb"\n",
+    b"\r": rb"\r",
+    b"\t": rb"\t",
+    b"\b": rb"\b",
+    b"\f": rb"\f",
+}
+_ESCAPED: Final = bytes(range(32)) + b'"\\'
+_NOT_ESCAPED: Final = bytes(range(256)).translate(None, _ESCAPED)
+_SHORTLY_ESCAPED: Final = b"".join(_SHORT_ESCAPES)
+
+LONG_FIELD_BYTES: Final = 512
+"""The length from which it pays to encode a value without the JSON encoder."""
+
+
+def added_by_escapes(text: bytes) -> int:
+    """Return by how many bytes JSON's escapes lengthen the UTF-8 `text`."""
+    escaped = text.translate(None, _NOT_ESCAPED)
+    # The other control characters take six bytes, as in \u0000.
+    return len(escaped) + 4 * len(escaped.translate(None, _SHORTLY_ESCAPED))
+
+
+def _long_string(data: bytes) -> bytes:
+    """
+    Return `data` as a JSON string, in less than half of the encoder's time.
+
+    @raise UnicodeDecodeError: it is not UTF-8.
+    """
+    text = data.decode()
+    escaped = data.translate(None, _NOT_ESCAPED)
+    if escaped.translate(None, _SHORTLY_ESCAPED):
+        return _quoted(text).encode()
+    for character, escape in _SHORT_ESCAPES.items():
+        if character in escaped:
+            data = data.replace(character, escape)
+    return b'"%b"' % data
+
 
 def encoded_field(name: bytes, data: bytes) -> bytes:
     """Return the `text_field` for `data` as JSON, without the braces of an object."""
     try:
+        if len(data) >= LONG_FIELD_BYTES:
+            return b'"%b": %b' % (name, _long_string(data))
         return b'"%b": %b' % (name, _quoted(data.decode()).encode())
     except UnicodeDecodeError:
         # Base64 needs no escapes, and the JSON encoder's search for them would take

@@ -144,7 +144,9 @@ def test_an_export_outlasts_a_reader_that_pauses(cluster, monkeypatch):
     assert (page.entries[0].key, len(calls)) == (KEYS[1], 3)
 
 
-@pytest.mark.parametrize("value", [b"\xff", b"\xff" * 999, b"\0" * 999, b'"\xc3\xa9'])
+@pytest.mark.parametrize(
+    "value", [b"\xff", b"\xff" * 999, b"\0" * 999, b'"\xc3\xa9 a' * 999]
+)
 def test_a_prepared_transaction_is_the_json_of_its_document(value):
     puts = [txn.Put(b"\xff", value, "1f"), txn.Put("/é", "text"), txn.Get("/a")]
     parts = [txn.Compare("/a", value=value)], puts, []
