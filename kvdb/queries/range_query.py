@@ -14,19 +14,25 @@ Rules:
   range (`kvdb.store.ranges.key_index`).
 * A turn of the reactor reads for about a millisecond (`kvdb.http.turns`), whatever the
   size of the range.
-* At most `MAX_KEPT_BYTES` are kept for one query.  A longer result in key order is read
-  again from the same view as it is sent; one in another order may have up to
-  `MAX_SORTED_BYTES`, if there is memory for it (`SortMemory`).
+* At most `MAX_KEPT_BYTES` are kept for one query.  A longer result in ascending or
+  descending order of keys is read again from the same view as it is sent; one in
+  another order may have up to `MAX_SORTED_BYTES`, if there is memory for it
+  (`SortMemory`).
+* The size of the result decides whether a query is refused, and not that of the range,
+  unless the query sorts by value.
 * At most `MAX_LARGE_QUERIES` keep more than `SMALL_RANGE_BYTES`.  Others wait for one
   of them to finish, which never depends on a client.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, TypeAlias
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 from twisted.internet.defer import DeferredLock, DeferredSemaphore, inlineCallbacks
 
 from kvdb.common.key_range import KeyRange
@@ -51,6 +57,13 @@ MAX_SORTED_BYTES: Final = 32 << 20
 """
 The most bytes of keys and records that one query may hold when it sorts its result or
 runs in a transaction.
+"""
+
+SORT_SLACK: Final = 1 / 8
+"""
+The fraction by which the candidates for a sorted result with a limit may exceed
+`MAX_SORTED_BYTES` before they are sorted, and the excess is dropped.  Without it, a
+result near that size would be sorted again for each part of the range.
 """
 
 MAX_ALL_SORTED_BYTES: Final = 128 << 20
@@ -86,6 +99,13 @@ RANGE_PIECE_BYTES: Final = 16 << 10
 """
 The bytes of records after which one piece of a streamed range result ends.  A piece of
 short records takes about half a millisecond.
+"""
+
+GROWING_RUNS: Final = 1024
+"""
+A long result in descending order is sent in runs of keys, which have
+`RANGE_PIECE_BYTES`, or this fraction of the bytes before them if that is more.  So a
+result of 4 GiB has fewer than 7,000 runs.
 """
 
 Found = tuple[bytes, bytes]
@@ -244,6 +264,7 @@ class LongRange:
     _query: RangeQuery
     _view: RangeView
     _encode: Encoder
+    _runs: Sequence[KeyRange] = ()  # of a result in descending order, highest first
 
     def pieces(self) -> Iterator[bytes]:
         """
@@ -251,11 +272,18 @@ class LongRange:
         and then close the view of the store from which they are read.
         """
         query, left = self._query, self.size
-        limit = 0 if query.has_filter else query.limit
-        for part in parts_of(self._view.read, query.keys, limit, RANGE_PIECE_BYTES):
+        if query.descending:
+            read = partial(_descending, query, self._view, self._encode)
+            pieces = map(b"".join, map(read, self._runs))
+        else:
+            limit = 0 if query.has_filter else query.limit
+            parts = parts_of(self._view.read, query.keys, limit, RANGE_PIECE_BYTES)
+            serialize = partial(_serialize, query, encode=self._encode)
+            # Unlike a loop, `map` keeps no part while the client reads.
+            pieces = map(b"".join, map(serialize, parts))
+        for whole in pieces:
             # With a filter, only the size shows where the limit ends the result.
-            piece = b"".join(_serialize(query, part, self._encode))[:left]
-            del part  # the client may take long to read
+            piece = whole[:left]
             left -= len(piece)
             if piece:
                 yield piece
@@ -307,6 +335,16 @@ def _serialize(query: RangeQuery, part: RangePart, encode: Encoder) -> list[byte
     if query.has_filter:
         return encode(_selected(query, part.found()))
     return part.serialize(encode)
+
+
+def _descending(
+    query: RangeQuery, view: RangeView, encode: Encoder, run: KeyRange
+) -> list[bytes]:
+    """Serialize the records of the short range `run` that are selected, last first."""
+    serialized: list[bytes] = []
+    for part in parts_of(view.read, run):
+        serialized += _serialize(query, part, encode)
+    return serialized[::-1]
 
 
 @define(slots=True, eq=False)
@@ -362,15 +400,86 @@ class _Serializer:
 
 
 @define(slots=True, eq=False)
+class _Run:
+    """
+    A short range from the key `first` to the key `last`, with the number and the
+    serialized size of the records that a query selects in it.
+    """
+
+    first: bytes
+    last: bytes
+    count: int = 0
+    size: int = 0
+
+
+@define(slots=True, eq=False)
+class _Runs:
+    """
+    Divides a long result in descending order of keys into short runs.  The store reads
+    only forwards, so each run is read again and reversed when it is sent.
+
+    @ivar selected: the number of records that have passed the query's filters.
+    @ivar in_runs: the number of those that are in `runs`.
+    @ivar read: the bytes of all keys and records so far.
+    @ivar run_ends_at: the value of `read` from which a record begins a new run.
+    """
+
+    query: RangeQuery
+    encode: Encoder
+    runs: deque[_Run] = field(factory=deque)
+    selected: int = 0
+    in_runs: int = 0
+    read: int = 0
+    run_ends_at: int = 0
+    kept_bytes = 0
+    sorts_all = True
+
+    def add(self, part: RangePart) -> None:
+        """Add the next part of the range to the result."""
+        query, runs = self.query, self.runs
+        encoded = part.serialize(self.encode)
+        for (key, record), one in zip(part.found(), encoded, strict=True):
+            if not query.has_filter or query.selects(record):
+                if self.read >= self.run_ends_at:
+                    runs.append(_Run(key, key))
+                    length = max(RANGE_PIECE_BYTES, self.read // GROWING_RUNS)
+                    self.run_ends_at = self.read + length
+                run = runs[-1]
+                run.last, run.count, run.size = key, run.count + 1, run.size + len(one)
+                self.selected += 1
+                self.in_runs += 1
+            self.read += len(key) + len(record)
+        while query.limit and runs and self.in_runs - runs[0].count >= query.limit:
+            self.in_runs -= runs.popleft().count
+
+    def close(self) -> None:
+        """Do nothing, because runs need no `SortMemory`."""
+
+    def finish(self, view: RangeView | ChangedView, count: int) -> RangeResult:
+        assert isinstance(view, RangeView), "a transaction's result is never streamed"
+        query, size = self.query, sum(run.size for run in self.runs)
+        runs = [KeyRange(run.first, run.last + b"\0") for run in reversed(self.runs)]
+        if 0 < query.limit < self.in_runs:
+            lowest = _descending(query, view, self.encode, runs[-1])
+            size -= sum(map(len, lowest[query.limit - self.in_runs :]))
+        view.hold()
+        long = LongRange(size, query, view, self.encode, runs)
+        more = 0 < query.limit < self.selected
+        return RangeResult(view.revision, count, more, long=long)
+
+
+@define(slots=True, eq=False)
 class _Collector:
     """
     Accumulates and sorts the records of one range query, within the limits on memory.
 
+    @ivar only: the keys of the result, if they are already known.
     @ivar selected: the number of records that have passed the query's filters.
     """
 
     query: RangeQuery
     memory: SortMemory
+    only: frozenset[bytes] | None = None
     taken: int = 0  # of `memory`
     kept: list[Found] = field(factory=list)
     selected: int = 0
@@ -397,24 +506,39 @@ class _Collector:
         if query.limit and not self.sorts_all:
             most = query.limit + (query.order is not None)
             found = found[: max(0, most - before)]
+        if self.only is not None:
+            found = [one for one in found if one[0] in self.only]
         if query.keys_only and query.order is not Target.VALUE:
             found = _without_values(found)
         self.kept += found
         self.kept_bytes += sum([len(key) + len(record) for key, record in found])
         self.kept_bytes += len(found) * OVERHEAD_BYTES
-        if self.sorts_all and query.limit and len(self.kept) > 2 * query.limit:
+        can_drop = self.sorts_all and 0 < query.limit < len(self.kept)
+        if can_drop and (
+            len(self.kept) > 2 * query.limit
+            or self.kept_bytes > MAX_SORTED_BYTES * (1 + SORT_SLACK)
+        ):
             self._sort()
-            del self.kept[query.limit :]
-            self.kept_bytes = sum(
-                len(key) + len(record) + OVERHEAD_BYTES for key, record in self.kept
-            )
+            self._drop_beyond_limit()
+            can_drop = False
         if self.kept_bytes > MAX_KEPT_BYTES:
-            if self.kept_bytes > MAX_SORTED_BYTES:
-                raise TooLarge(
-                    f"a range that is sorted, or read in a transaction, has"
-                    f" more than {MAX_SORTED_BYTES >> 20} MiB"
-                )
+            if not can_drop:
+                self._check_size()
             self._reserve(self.kept_bytes - MAX_KEPT_BYTES - self.taken)
+
+    def _drop_beyond_limit(self) -> None:
+        dropped = self.kept[self.query.limit :]
+        del self.kept[self.query.limit :]
+        self.kept_bytes -= sum(
+            [len(key) + len(record) + OVERHEAD_BYTES for key, record in dropped]
+        )
+
+    def _check_size(self) -> None:
+        if self.kept_bytes > MAX_SORTED_BYTES:
+            raise TooLarge(
+                f"a range that is sorted, or read in a transaction, has"
+                f" more than {MAX_SORTED_BYTES >> 20} MiB"
+            )
 
     def _reserve(self, more: int) -> None:
         if more > self.memory.left:
@@ -440,11 +564,15 @@ class _Collector:
         if self.sorts_all or query.order is not None:
             self._sort()
             if query.limit:
-                del self.kept[query.limit :]
+                self._drop_beyond_limit()
+                self._check_size()
         if query.keys_only and query.order is Target.VALUE:
             # Only the sort needed the values.  They must not count as a response's.
             self.kept = _without_values(self.kept)
         return RangeResult(revision, count, more, self.kept)
+
+
+_AnyCollector: TypeAlias = _Collector | _Serializer | _Runs
 
 
 def select(query: RangeQuery, found: list[Found], revision: int) -> RangeResult:
@@ -507,9 +635,9 @@ def run_query(
 
     @param view: the state to read.  It is closed at the end, unless the result is a
         `LongRange`.
-    @param encode: serializes the records of a result in key order.  None means that the
-        caller wants records and cannot stream them, so `TooLarge` is raised for a long
-        result.
+    @param encode: serializes the records of a result in key order, or of a long one in
+        descending key order.  None means that the caller wants records and cannot
+        stream them, so `TooLarge` is raised for a long result.
     @param memory: the budget that this query shares with other queries.
     @param slot: the permit to hold a large result, if several queries of one request
         share it; the caller then releases it.
@@ -518,16 +646,61 @@ def run_query(
     @raise Unavailable: the result is long, and there are too many slow readers.
     """
     shared = memory or SortMemory()
-
-    def new_collector() -> _Collector | _Serializer:
-        if encode is None or query.is_sorted:
-            return _Collector(query, shared)
-        return _Serializer(query, encode, has_committed)
-
     own_slot = Slot(shared)
-    slot = slot or own_slot
-    collector = new_collector()
+    read = partial(_read, view, turns, shared, slot or own_slot)
     result = None
+    try:
+        if encode is not None and not query.is_sorted:
+            serializer = partial(_Serializer, query, encode, has_committed)
+            result = yield from read(query, serializer)
+        elif encode is not None and query.order is None:
+            # Without shared memory, a result fails as soon as it is long.
+            with suppress(TooLarge):
+                none = SortMemory(left=0)
+                result = yield from read(query, partial(_Collector, query, none))
+            result = result or (yield from read(query, partial(_Runs, query, encode)))
+        else:
+            result = yield from _read_whole(query, read, shared)
+        return result
+    finally:
+        if result is None or result.long is None:
+            view.close()
+        own_slot.release()
+
+
+def _read_whole(
+    query: RangeQuery,
+    read: Callable[[RangeQuery, Callable[[], _AnyCollector]], Steps[RangeResult]],
+    memory: SortMemory,
+) -> Steps[RangeResult]:
+    """Read a result that must be held in memory, using the function `_read`."""
+    try:
+        return (yield from read(query, partial(_Collector, query, memory)))
+    except NoMemory:
+        raise
+    except TooLarge:
+        has_candidates = query.limit and query.is_sorted
+        if not has_candidates or query.keys_only or query.order is Target.VALUE:
+            raise
+    # The large values may have belonged to records that later ones displace.  So find
+    # the result's keys first, and then keep the values of only those.
+    bare = evolve(query, keys_only=True)
+    found = yield from read(bare, partial(_Collector, bare, memory))
+    keys = frozenset(key for key, _ in found.records)
+    del found
+    return (yield from read(query, partial(_Collector, query, memory, keys)))
+
+
+def _read(
+    view: RangeView | ChangedView,
+    turns: Turns,
+    memory: SortMemory,
+    slot: Slot,
+    query: RangeQuery,
+    new_collector: Callable[[], _AnyCollector],
+) -> Steps[RangeResult]:
+    """Pass as much of the query's range to a collector as its result needs."""
+    collector = new_collector()
     try:
         keys, skipped = query.keys, 0
         is_by_key = query.order is None and not query.has_filter
@@ -538,7 +711,7 @@ def run_query(
         count = skipped
         rest: KeyRange | None = keys
         while rest is not None and (most := _wanted(query, collector)):
-            has_room = slot.is_taken or shared.slots.tokens
+            has_room = slot.is_taken or memory.slots.tokens
             max_bytes = range_part.PART_BYTES if has_room else SMALL_RANGE_BYTES
             part = view.read(rest, most, max_bytes)
             count, rest = count + part.count, part.rest
@@ -553,16 +726,12 @@ def run_query(
                 yield turns.turn()
         if rest is not None:
             count += yield from count_keys(view, rest, turns)
-        result = collector.finish(view, count)
-        return result
+        return collector.finish(view, count)
     finally:
         collector.close()
-        if result is None or result.long is None:
-            view.close()
-        own_slot.release()
 
 
-def _wanted(query: RangeQuery, collector: _Collector | _Serializer) -> int:
+def _wanted(query: RangeQuery, collector: _AnyCollector) -> int:
     """How many records a query should read next; 0 if its result is complete."""
     if query.count_only:
         return 0

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+from random import Random
 from typing import Any
 
 import pytest
@@ -16,6 +18,7 @@ from kvdb.http.turns import Turns
 from kvdb.queries import range_query
 from kvdb.queries.deletion import delete_range
 from kvdb.queries.range_query import (
+    OVERHEAD_BYTES,
     NoMemory,
     RangeQuery,
     RangeResult,
@@ -131,6 +134,57 @@ def test_limits_around_the_number_of_keys(limit, order):
     fill(database, 3)
     result, _ = run(database, RangeQuery(ALL_KEYS, limit, order))
     assert (len(result.records), result.more) == (min(limit, 3), limit < 3)
+
+
+def shrink_limits(patch):
+    for name, value in [
+        ("MAX_KEPT_BYTES", 1000),
+        ("MAX_SORTED_BYTES", 4000),
+        ("RANGE_PIECE_BYTES", 300),
+        ("GROWING_RUNS", 8),
+    ]:
+        patch.setattr(range_query, name, value)
+    patch.setattr(range_part, "PART_KEYS", 3)
+
+
+@pytest.mark.parametrize("order", [None, Target.MOD, Target.VERSION])
+@pytest.mark.parametrize("seed", range(3))
+def test_only_the_size_of_a_sorted_result_can_refuse_it(seed, order, monkeypatch):
+    """Whatever the sizes of the records that the limit and the filters leave out."""
+    shrink_limits(monkeypatch)
+    random, database = Random(seed), LocalDatabase()
+    for size in [3000] * 15 + [100] * 15 + [5] * 15:
+        database.write(Put(b"/%02d" % random.randrange(40), b"v" * size))
+    stored = list(database.store.open_range().scan(ALL_KEYS))
+    for limit, most_mod in product(range(len(stored) + 2), (0, 35)):
+        query = RangeQuery(ALL_KEYS, limit, order, True, most_mod=most_mod)
+        chosen = [one for one in stored if query.selects(one[1])]
+        expected = sorted(chosen, key=query.rank, reverse=True)[: limit or None]
+        size = sum(map(len, encode(expected))) + len(expected) * OVERHEAD_BYTES
+        if order is not None and size > range_query.MAX_SORTED_BYTES:
+            with pytest.raises(TooLarge):
+                run(database, query, encode)
+            continue
+        result, _ = run(database, query, encode)
+        assert (result.count, result.more) == (len(stored), 0 < limit < len(chosen))
+        if result.long is None:
+            assert result.records == expected
+        else:
+            sent = b"".join(result.long.pieces())
+            assert (sent, result.long.size) == (b"".join(encode(expected)), len(sent))
+    assert len(database.store.open_ranges) == 1
+
+
+def test_a_long_descending_result_is_sent_in_pieces_from_one_revision(monkeypatch):
+    shrink_limits(monkeypatch)
+    database = LocalDatabase()
+    fill(database, 60, 100)
+    expected = encode(database.store.open_range().scan(ALL_KEYS))[::-1]
+    result, _ = run(database, RangeQuery(ALL_KEYS, descending=True), encode)
+    fill(database, 90, 7)
+    pieces = list(result.long.pieces())
+    assert b"".join(pieces) == b"".join(expected)
+    assert 8 < len(pieces) < 30
 
 
 def test_a_long_range_takes_many_turns() -> None:
