@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol, TypeVar
 
-from attrs import frozen
+from attrs import define, frozen
 from twisted.internet.defer import Deferred
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
@@ -340,7 +340,7 @@ class Position(NamedTuple):
     term: int
 
 
-@frozen(slots=True, eq=False)
+@define(slots=True, eq=False)  # frozen would triple the time to create one
 class Change:
     """
     A put or deletion of one key, as a watch delivers it.

@@ -96,16 +96,24 @@ class Permissions:
         return done.addErrback(_convert_denial)
 
     def selection(
-        self, caller: Caller, keys: KeyRange, replaced: bool = False
+        self,
+        caller: Caller,
+        keys: KeyRange,
+        replaced: bool = False,
+        *,
+        ends_in_outage: bool = True,
     ) -> Selection:
         """
         Build the `Selection` (the description of what a watch receives) for a watch of
         `keys`, with a check that ends the watch when `caller` may no longer read them.
 
         @param replaced: whether the watch also needs the records that changes replace.
+        @param ends_in_outage: see `Selection`.
         """
         client = partial(self._current_principal, caller)
-        return selection_for(client, keys, replaced, caller.address, caller.connection)
+        return selection_for(
+            client, keys, replaced, caller.address, caller.connection, ends_in_outage
+        )
 
     def _current_principal(self, caller: Caller) -> Principal | None:
         if self.guard is None:

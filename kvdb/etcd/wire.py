@@ -10,8 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from kvdb.database import Change
 from kvdb.queries.range_query import Found
 from kvdb.store.codecs.record_codec import RECORD
+from kvdb.store.commands import Record
 from kvdb.store.ranges.block_cache import Encoder
 
 MAX_VARINTS: Final = 1 << 14
@@ -107,6 +109,65 @@ def _encode_each(
         )
         parts.append(tag + whole[len(one)] + one)
     return parts
+
+
+def _revision(number: int) -> bytes:
+    """Encode a revision as a varint, without filling the cache with revisions."""
+    if number > _LOW_BITS:
+        return _LOW_BYTES[number & _LOW_BITS] + VARINT[number >> 14]
+    return VARINT[number]
+
+
+def _encode_record(tag: bytes, key: bytes, record: Record) -> bytes:
+    """Like `_encode_each` for one decoded `record`."""
+    value, lease = record.value, record.lease
+    one = b"".join(
+        (
+            b"\x0a",
+            VARINT[len(key)],
+            key,
+            b"\x10",
+            _revision(record.create_revision),
+            b"\x18",
+            _revision(record.mod_revision),
+            b"\x20",
+            VARINT[record.version],
+            value and b"\x2a" + VARINT[len(value)],
+            value,
+            b"\x30" + VARINT[lease] if lease else b"",
+        )
+    )
+    return tag + VARINT[len(one)] + one
+
+
+def encode_change(change: Change, with_previous: bool) -> bytes:
+    """
+    Serialize `change` as a `WatchResponse` that has only that one event.
+
+    @param with_previous: whether the event includes the record that was replaced.
+    """
+    key = change.key
+    if change.record is None:
+        deleted = nested(b"\x0a", key) + b"\x18" + _revision(change.revision)
+        event = b"\x08\x01" + nested(b"\x12", deleted)
+    else:
+        event = _encode_record(b"\x12", key, change.record)
+    if with_previous and change.replaced is not None:
+        event += _encode_record(b"\x1a", key, change.replaced)
+    return b"\x5a" + VARINT[len(event)] + event
+
+
+def encode_revision(revision: int) -> bytes:
+    """
+    Serialize a response that has only a header with `revision`, as the responses within
+    a transaction's response begin.
+    """
+    return first_field(b"\x18" + _revision(revision) if revision else b"")
+
+
+def nested(tag: bytes, message: bytes) -> bytes:
+    """Encode the serialized `message` as the field with `tag` of an enclosing one."""
+    return tag + VARINT[len(message)] + message
 
 
 def encode_counts(count: int, more: bool) -> bytes:

@@ -57,9 +57,10 @@ IDLE_VIEW_SECONDS: Final = 60.0
 def size_of(change: Change) -> int:
     """The approximate bytes that `change` takes in a watch's response."""
     size = CHANGE_BYTES + len(change.key)
-    for record in (change.record, change.replaced):
-        if record is not None:
-            size += len(record.value)
+    if change.record is not None:
+        size += len(change.record.value)
+    if change.replaced is not None:
+        size += len(change.replaced.value)
     return size
 
 

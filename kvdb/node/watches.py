@@ -157,8 +157,7 @@ class Turn:
         changes delivered in this iteration of the event loop.
         """
         self._changes += len(changes)
-        for change in changes:
-            self._bytes += size_of(change)
+        self._bytes += sum(map(size_of, changes))
 
     def count_unsent(self) -> None:
         """
@@ -296,12 +295,13 @@ class WatchIndex:
         watches.
         """
         found = [self._by_key[key]] if key in self._by_key else []
-        found += [
-            self._by_prefix[key[:length]]
-            for length in self._lengths
-            if length <= len(key) and key[:length] in self._by_prefix
-        ]
-        found += [watches for keys, watches in self._others.items() if key in keys]
+        # This runs for every change, and a comprehension would cost a call.
+        for length in self._lengths:
+            alike = self._by_prefix.get(key[:length])
+            if alike and length <= len(key):
+                found.append(alike)
+        if self._others:
+            found += [watches for keys, watches in self._others.items() if key in keys]
         return found
 
 
@@ -565,8 +565,7 @@ class Watches:
     def _change(self, revision: int, event: Event, with_replaced: bool) -> Change:
         record = None
         if event.operation is CommandType.PUT:
-            record = self.store.written(event.key, revision)
-            assert record is not None, f"no record of revision {revision}"
+            record = self.store.record_of_put(event.key, revision)
         replaced = self.store.replaced(event) if with_replaced else None
         return Change(
             revision, event.key, record, event.previous, event.time_ms, replaced
@@ -587,8 +586,9 @@ class Watches:
             return [self._change(revision, events[numbers[0]], with_replaced)]
         changes, size = [], 0
         for number in numbers:
-            changes.append(self._change(revision, events[number], with_replaced))
-            size += size_of(changes[-1])
+            change = self._change(revision, events[number], with_replaced)
+            changes.append(change)
+            size += size_of(change)
             if size > MAX_WHOLE_BYTES:
                 return []
         return changes

@@ -14,6 +14,7 @@ from collections import deque
 from kvdb.common.key_range import KeyRange
 from kvdb.queries.changed_view import ChangedView, after_changes
 from kvdb.queries.range_query import Found
+from kvdb.store.codecs.record_codec import decode_record, encode_record
 from kvdb.store.commands import Outcome, Record
 from kvdb.store.keyspace import record_after
 from kvdb.store.ranges.range_view import RangeView
@@ -81,13 +82,20 @@ class TransactionReads:
         The record of `key` as the transaction's next operation sees it, or at an
         earlier `revision`; None if the key is absent.
         """
+        data = self.encoded(key, revision)
+        return None if data is None else decode_record(data)
+
+    def encoded(self, key: bytes, revision: int = 0) -> bytes | None:
+        """Like `get`, but return the record in its encoded form."""
         if stored := self._stored_revision(revision):
-            return self._store.written(key, stored)
+            return self._store.encoded_at(key, stored)
         put = self._puts.get(key)
-        if put is None and any(key in deleted for deleted in self._deleted):
+        if put is not None:
+            before = self._store.written(key, self.before)
+            return encode_record(record_after(put, before, self.revision))
+        if any(key in deleted for deleted in self._deleted):
             return None
-        before = self._store.written(key, self.before)
-        return before if put is None else record_after(put, before, self.revision)
+        return self._store.encoded_at(key, self.before)
 
     def short_range(self, keys: KeyRange, revision: int = 0) -> list[Found] | None:
         """

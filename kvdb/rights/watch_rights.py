@@ -22,6 +22,7 @@ def selection_for(
     replaced: bool = False,
     address: str = "",
     connection: Hashable = None,
+    ends_in_outage: bool = True,
 ) -> Selection:
     """
     Create the `Selection` (the description of what a watch receives) for a watch on
@@ -32,6 +33,7 @@ def selection_for(
         its credentials are not recognized.
     @param address: the client's IP address.
     @param connection: identifies the client's connection.
+    @param ends_in_outage: see `Selection`.
     """
 
     def refusal(why: str) -> DatabaseError | None:
@@ -47,6 +49,4 @@ def selection_for(
 
     first = client()
     user = None if first is None else first.name
-    return Selection(
-        keys, replaced, refusal, user=user, address=address, connection=connection
-    )
+    return Selection(keys, replaced, refusal, ends_in_outage, user, address, connection)

@@ -22,7 +22,7 @@ from kvdb.store.commands import Outcome, Record
 from kvdb.store.engine.base import Engine, EngineError, Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision, Unavailable
-from kvdb.store.history import EventPart, History, KeyChange
+from kvdb.store.history import EventPart, History, KeyChange, history_key
 from kvdb.store.keyspace import Keyspace
 from kvdb.store.leases import LeaseTable
 from kvdb.store.membership.members import MemberTable
@@ -158,10 +158,33 @@ class StoreReads:
         caller must have just read that revision's changes from the history with
         `events`, which proves that the record is still stored.
         """
+        data = self.encoded_at(key, revision)
+        return None if data is None else decode_record(data)
+
+    def encoded_at(self, key: bytes, revision: int) -> bytes | None:
+        """Like `written`, but return the record in its encoded form."""
         data = self._keys.current(b"k" + key)
-        if data is not None and RECORD.unpack_from(data)[1] <= revision:
-            return decode_record(data)
-        return self._history.record_at(self._batch, key, revision)
+        if data is None or RECORD.unpack_from(data)[1] > revision:
+            if revision >= self._keys.revision:
+                return None  # for speed: the key is missing now
+            found = self._history.replaced_at(self._batch, key, revision)
+            data = found[1] if found else None
+        return data or None
+
+    def record_of_put(self, key: bytes, revision: int) -> Record:
+        """
+        The record that a put of `key` has written at `revision`.  The caller must have
+        just read that event from the history, which proves that the record is stored.
+        """
+        name = b"k" + key
+        data = self._keys.recent.get(name)
+        if data is None or RECORD.unpack_from(data)[1] != revision:
+            # The history comes first, because the engine's filters make a miss cheap.
+            # Nothing is cached, since a watch that catches up reads each record once.
+            get = self._batch.engine.get
+            data = get(history_key(key, revision)) or get(name)
+        assert data, f"no record of revision {revision}"
+        return decode_record(data)
 
     def last_change(self, key: bytes, before: int | None = None) -> KeyChange | None:
         """

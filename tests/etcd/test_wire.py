@@ -6,12 +6,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvdb.database import NoLeader
-from kvdb.etcd.messages import RangeResponse, TxnRequest, TxnResponse
+from kvdb.database import Change, NoLeader
+from kvdb.etcd.messages import (
+    Event,
+    RangeResponse,
+    TxnRequest,
+    TxnResponse,
+    WatchResponse,
+)
 from kvdb.etcd.services.kv import key_value
 from kvdb.etcd.transactions.update import update_of
-from kvdb.etcd.wire import encode_counts, encode_kvs
-from kvdb.store.codecs.record_codec import RECORD
+from kvdb.etcd.wire import encode_change, encode_counts, encode_kvs, encode_revision
+from kvdb.store.codecs.record_codec import RECORD, decode_record
 from kvdb.store.commands import Delete, GrantLease, Put, SetAlarm
 from tests.etcd.guarded_member import Member
 from tests.etcd.named_calls import ALL, call
@@ -28,6 +34,27 @@ def test_the_bytes_of_a_range(found, keys_only, more):
     kvs = [key_value(one, keys_only) for one in found]
     plain = RangeResponse(kvs=kvs, count=len(found), more=more).SerializeToString()
     assert encode_kvs(found, keys_only) + encode_counts(len(found), more) == plain
+
+
+@given(TEXTS, NUMBERS, st.none() | RECORDS, st.none() | RECORDS, st.booleans())
+def test_the_bytes_of_an_event(key, revision, new, old, with_previous):
+    if new is None:
+        event = Event(type=Event.DELETE, kv={"key": key, "mod_revision": revision})
+    else:
+        event = Event(kv=key_value((key, new)))
+    if with_previous and old is not None:
+        event.prev_kv.CopyFrom(key_value((key, old)))
+    record, replaced = (one and decode_record(one) for one in (new, old))
+    encoded = encode_change(
+        Change(revision, key, record, 0, 0, replaced), with_previous
+    )
+    assert encoded == WatchResponse(events=[event]).SerializeToString()
+
+
+@given(NUMBERS | st.just(0))
+def test_the_bytes_of_a_header_with_only_a_revision(revision):
+    plain = RangeResponse(header={"revision": revision}).SerializeToString()
+    assert encode_revision(revision) == plain
 
 
 def test_a_range_is_shared_only_while_it_is_the_same():

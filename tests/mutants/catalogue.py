@@ -2184,8 +2184,8 @@ MUTANTS: Final = (
     Mutant(
         "a postponed read of a key ignores its revision",
         "etcd/transactions/txn_response.py",
-        "reads.view(request.revision)",
-        "reads.view()",
+        "query_of(request), reads.view(revision)",
+        "query_of(request), reads.view()",
         tests="tests/etcd/transactions/test_txn.py",
     ),
     Mutant(

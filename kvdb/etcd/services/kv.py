@@ -154,6 +154,15 @@ def query_of(request: RangeRequest) -> RangeQuery:
     )
 
 
+def has_only_key(request: RangeRequest) -> bool:
+    """
+    Whether `request` is known to have no option, like most requests.  That saves
+    building a query to look for filters.
+    """
+    # A short key is preceded by one byte each of tag and length.
+    return request.ByteSize() == 2 + len(request.key)
+
+
 def check_range(request: RangeRequest) -> None:
     """Raise `EtcdError` if a range request has no key or an unknown sort option."""
     if not request.key:
@@ -245,10 +254,7 @@ class KV:
         header = self.backend.encoded_header(store.revision)
         if record is None:
             return header
-        # Most requests hold only a key, after one byte each of tag and length.  The
-        # size shows that, and saves building a query to look for filters.
-        is_plain = request.ByteSize() == 2 + len(key)
-        if not is_plain and (
+        if not has_only_key(request) and (
             request.count_only or not query_of(request).selects(record)
         ):
             # As in etcd, the count includes a key that the filters leave out.

@@ -32,12 +32,12 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from attrs import Factory, define, evolve, field, frozen
+from attrs import Factory, define, field, frozen
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from kvdb.access.rights import reads
+from kvdb.access.rights import Need, reads
 from kvdb.activity.action import Result
 from kvdb.common.key_range import KeyRange
 from kvdb.database import (
@@ -54,16 +54,10 @@ from kvdb.database import Watch as DatabaseWatch
 from kvdb.etcd import errors
 from kvdb.etcd.actions import result_of
 from kvdb.etcd.backend import Backend, range_of
-from kvdb.etcd.calls import Caller, Responses, Services
+from kvdb.etcd.calls import Caller, Pending, Responses, Services
 from kvdb.etcd.errors import EtcdError, error_of
-from kvdb.etcd.messages import (
-    Event,
-    KeyValue,
-    WatchCreateRequest,
-    WatchRequest,
-    WatchResponse,
-)
-from kvdb.etcd.services.kv import key_value_of
+from kvdb.etcd.messages import WatchCreateRequest, WatchRequest, WatchResponse
+from kvdb.etcd.wire import encode_change
 from kvdb.former_names import keep_former_names
 from kvdb.health import Ability
 from kvdb.http.streaming import PIECE_BYTES
@@ -101,6 +95,8 @@ The `watch_id` of responses that belong to no watch: refusals, and the progress 
 whole stream.
 """
 
+_CREATED: Final = WatchResponse(created=True).SerializeToString()
+
 EventOptions = tuple[bool, bool, bool]
 """
 Whether a watch gets puts, whether it gets deletions, and whether its events include the
@@ -119,22 +115,11 @@ def encode_events(changes: Sequence[Change], kept: EventOptions) -> list[bytes]:
     with that one event.
     """
     puts, deletions, previous = kept
-    encoded = []
-    for change in changes:
-        record = change.record
-        if not (deletions if record is None else puts):
-            continue
-        if record is None:
-            event = Event(
-                type=Event.DELETE,
-                kv=KeyValue(key=change.key, mod_revision=change.revision),
-            )
-        else:
-            event = Event(kv=key_value_of(change.key, record))
-        if previous and change.replaced is not None:
-            event.prev_kv.CopyFrom(key_value_of(change.key, change.replaced))
-        encoded.append(WatchResponse(events=[event]).SerializeToString())
-    return encoded
+    return [
+        encode_change(change, previous)
+        for change in changes
+        if (deletions if change.record is None else puts)
+    ]
 
 
 @frozen(slots=True)
@@ -171,7 +156,7 @@ def group_slices(sizes: Sequence[int], as_fragments: bool) -> list[list[int]]:
     return responses
 
 
-@frozen(slots=True, eq=False)
+@define(slots=True, eq=False)
 class Encoded:
     """
     The serialized events of one revision, shared by all watches that get the same ones.
@@ -180,12 +165,13 @@ class Encoded:
     bytes.
 
     @ivar events: for each event, a serialized response that contains only that event.
-    @ivar whole: a serialized response with a header and all events.
+    @ivar whole: a serialized response with a header and all events, once a watch that
+        is up to date has needed it.
     """
 
     changes: Sequence[Change]
     events: list[bytes]
-    whole: bytes
+    whole: bytes = b""
 
 
 @define(slots=True, eq=False)
@@ -218,9 +204,7 @@ class Watches:
         last = self._last_encoded.get(kept)
         if last is None or last.changes is not changes:
             events = encode_events(changes, kept)
-            response = WatchResponse(header=self.backend.header(changes[0].revision))
-            whole = b"".join([response.SerializeToString(), *events])
-            last = self._last_encoded[kept] = Encoded(changes, events, whole)
+            last = self._last_encoded[kept] = Encoded(changes, events)
         return last
 
 
@@ -392,7 +376,10 @@ class WatchStream:
         if self._has_ended:
             return
         backend, database = self.backend, self.backend.database
-        needs = [reads(keys_of(queued.message.create_request))]
+
+        def needs() -> list[Need]:
+            return [reads(keys_of(queued.message.create_request))]
+
         ready: Deferred[Any]
         if (
             database.is_in_outage()
@@ -401,11 +388,12 @@ class WatchStream:
         ):
             # No read barrier can complete in an outage, so the watch starts at this
             # member's revision, like a stale read.
-            ready = maybeDeferred(backend.allow_stale, self._caller, needs)
+            ready = maybeDeferred(backend.allow_stale, self._caller, needs())
         else:
             # After the barrier, this member has every revision that the client can have
             # seen, so the watch does not start in the client's past.
-            ready = backend.linearize(self._caller, needs)
+            read = backend.read(self._caller, needs, lambda _: None)
+            ready = read.as_deferred() if isinstance(read, Pending) else read
         ready.addBoth(self._prepared, queued)
 
     def _refuse(self, error: EtcdError) -> None:
@@ -450,21 +438,21 @@ class WatchStream:
             )
             return
         number = request.watch_id or self._new_id()
+        filters = request.filters[:]  # a list is faster to search
         kept = (
-            WatchCreateRequest.NOPUT not in request.filters,
-            WatchCreateRequest.NODELETE not in request.filters,
+            WatchCreateRequest.NOPUT not in filters,
+            WatchCreateRequest.NODELETE not in filters,
             request.prev_kv,
         )
-        header = self.backend.header()
-        created = WatchResponse(header=header, watch_id=number, created=True)
+        header = self.backend.encoded_header(self.backend.database.store.revision)
         since = request.start_revision - 1 if request.start_revision > 0 else None
         watch = OneWatch(
             self, number, kept, request.progress_notify, request.fragment, since or 0
         )
+        created = header + watch.encoded_id + _CREATED
         selection = self.backend.permissions.selection(
-            self._caller, keys, request.prev_kv
+            self._caller, keys, request.prev_kv, ends_in_outage=False
         )
-        selection = evolve(selection, ends_in_outage=False)
         try:
             # Since its permission was checked, the request may have waited for earlier
             # ones.  A revocation in that time has ended only the existing watches.
@@ -551,6 +539,9 @@ class WatchStream:
         if watch.watch.is_current:
             if self._unsent_past:
                 self._send_past()
+            if not encoded.whole:
+                header = self.backend.encoded_header(revision)
+                encoded.whole = b"".join([header, *events])
             if not watch.fragments or len(encoded.whole) <= FRAGMENT_BYTES:
                 self._respond(watch.encoded_id + encoded.whole)
             else:
@@ -558,7 +549,9 @@ class WatchStream:
             return
         # The watch is reading history.  Its events are collected until the end of the
         # turn, because clients expect a short history in one response.
-        past = self._unsent_past.setdefault(watch, PastEvents())
+        past = self._unsent_past.get(watch)
+        if past is None:
+            past = self._unsent_past[watch] = PastEvents()
         past.add(revision, events)
         if past.size >= FRAGMENT_BYTES:
             self._send_past()

@@ -151,9 +151,13 @@ class Txn:
 
     def _read(self, plan: Plan, caller: Caller, _: object) -> bytes | Deferred[bytes]:
         lane, store = self.kv.backend.turns.reads, self.kv.backend.database.store
-        if lane.is_over() and not all(
-            one.keys.is_one_key and store.is_quick_to_read(one.keys.low)
-            for one in plan.command.compares
+        # Many reads wait together, which costs less than postponing each of them.
+        if lane.is_over() and (
+            plan.reads > 1
+            or not all(
+                one.keys.is_one_key and store.is_quick_to_read(one.keys.low)
+                for one in plan.command.compares
+            )
         ):
             backend = self.kv.backend
             turn = backend.wait(lane.turn(), caller, plan.needs(), plan.is_serializable)

@@ -22,10 +22,18 @@ from kvdb.common.key_range import KeyRange
 from kvdb.etcd import errors, limit_errors
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.errors import EtcdError
-from kvdb.etcd.messages import RangeRequest, ResponseOp, TxnResponse
-from kvdb.etcd.services.kv import check_outcome, key_value_of, query_of
+from kvdb.etcd.messages import RangeRequest, TxnResponse
+from kvdb.etcd.services.kv import check_outcome, has_only_key, query_of
 from kvdb.etcd.transactions.txn_plan import Plan, WithPrevious
-from kvdb.etcd.wire import encode_counts, encode_kvs, encode_previous
+from kvdb.etcd.wire import (
+    VARINT,
+    encode_counts,
+    encode_kvs,
+    encode_previous,
+    encode_revision,
+    first_field,
+    nested,
+)
 from kvdb.http.turns import Steps
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.changed_view import ChangedView
@@ -41,7 +49,6 @@ from kvdb.queries.range_query import (
     select,
 )
 from kvdb.queries.transaction_reads import TransactionReads
-from kvdb.store.codecs.record_codec import encode_record
 from kvdb.store.commands import Outcome
 from kvdb.store.ranges.range_part import PART_KEYS
 from kvdb.store.transaction import DeleteKeys, PutKey
@@ -52,6 +59,10 @@ MAX_RESPONSE_BYTES: Final = 32 << 20
 The limit on the bytes of records in a transaction's response, not counting the records
 of its last read.
 """
+
+# The tags of the kinds of response in a `ResponseOp`.
+_RANGE, _PUT, _DELETE, _TXN = b"\x0a", b"\x12", b"\x1a", b"\x22"
+_SUCCEEDED: Final = TxnResponse(succeeded=True).SerializeToString()
 
 
 def respond(
@@ -69,7 +80,7 @@ def respond(
     reads = TransactionReads(backend.database.store, plan.command, outcome, is_preview)
     has_committed = reads.has_changed and not is_preview
     responder = _Responder(backend, reads, iter(outcome.results), has_committed)
-    response = TxnResponse()
+    response = _Response(header)
     try:
         with after_commit(has_committed):
             responder.replay(plan, response)
@@ -79,8 +90,40 @@ def respond(
         raise
     if responder.ranges:
         done = responder.read_long_ranges()
-        return done.addCallback(lambda _: header + response.SerializeToString())
-    return header + response.SerializeToString()
+        return done.addCallback(lambda _: response.serialize())
+    return response.serialize()
+
+
+@define(slots=True, eq=False)
+class _Response:
+    """
+    A `TxnResponse` that is being built.  It consists of serialized pieces, because
+    message objects would take most of a transaction's time.
+
+    @ivar head: the serialized fields before the operations' responses.
+    @ivar parts: the response of each operation, serialized if it is complete.
+    """
+
+    head: bytes
+    parts: list[bytes | _Response | _RangeRead] = field(factory=list)
+
+    def serialize(self) -> bytes:
+        """Return the `TxnResponse`, once all of its ranges have been read."""
+        pieces = [self.head]
+        for part in self.parts:
+            if isinstance(part, bytes):
+                pieces.append(part)
+            elif isinstance(part, _Response):
+                pieces.append(_operation(_TXN, part.serialize()))
+            else:
+                pieces.append(_operation(part.kind, b"".join(part.pieces)))
+                part.pieces.clear()  # or a large result would be held three times
+        return b"".join(pieces)
+
+
+def _operation(kind: bytes, response: bytes) -> bytes:
+    """Serialize a `TxnResponse` that has only one operation's `response`."""
+    return nested(b"\x1a", nested(kind, response))
 
 
 @define(slots=True, eq=False)
@@ -88,13 +131,16 @@ class _RangeRead:
     """
     The read of one range in a transaction.
 
-    @ivar part: the part of the response that the read fills.
-    @ivar source: the result if the range was read at once, or else the view to read.
+    @ivar kind: `_RANGE`, or `_DELETE` for the records that a deletion has deleted.
+    @ivar pieces: the serialized fields of the operation's response so far.
+    @ivar source: the result if the range was read at once, or else the view to read;
+        None when `pieces` is complete.
     """
 
-    part: ResponseOp
+    kind: bytes
+    pieces: list[bytes]
     query: RangeQuery
-    source: RangeResult | ChangedView
+    source: RangeResult | ChangedView | None
 
 
 @define(slots=True, eq=False)
@@ -110,6 +156,7 @@ class _Responder:
     @ivar work: the number of short ranges that were read, plus that of their records.
     @ivar postponed_keys: the number of reads of single keys that `replay` has put at
         the start of `ranges`.
+    @ivar _put: the response to a put without `prev_kv`, which is the same for all.
     """
 
     backend: Backend
@@ -120,75 +167,94 @@ class _Responder:
     size: int = 0
     work: int = 0
     postponed_keys: int = 0
+    _put: bytes = b""
 
-    def replay(self, plan: Plan, response: TxnResponse) -> None:
+    def replay(self, plan: Plan, response: _Response) -> None:
         """Fill `response` for the branch taken; range reads are queued in `ranges`."""
-        response.succeeded = held = bool(next(self.branches))
-        add_part = response.responses.add
+        held = next(self.branches)
+        if held:
+            response.head += _SUCCEEDED
+        reads, add = self.reads, response.parts.append
         for step in plan.success if held else plan.failure:
-            part = add_part()
-            if isinstance(step, (PutKey, DeleteKeys)):
-                self._change(step, part)
+            if isinstance(step, PutKey):
+                reads.put(step)
+                if not self._put:
+                    self._put = _operation(_PUT, encode_revision(reads.revision))
+                add(self._put)
+            elif isinstance(step, RangeRequest):
+                add(self._read(step))
+            elif isinstance(step, DeleteKeys):
+                add(_operation(_DELETE, self._delete(step)))
             elif isinstance(step, WithPrevious):
-                self._read_previous(step.change, part)
-                self._change(step.change, part)
-            elif isinstance(step, Plan):
-                # As in etcd, a nested response has a header, but an empty one.
-                part.response_txn.header.SetInParent()
-                self.replay(step, part.response_txn)
+                add(self._change_with_previous(step.change))
             else:
-                self._read(step, part)
+                # As in etcd, a nested response has a header, but an empty one.
+                inner = _Response(first_field(b""))
+                add(inner)
+                self.replay(step, inner)
 
-    def _change(self, change: PutKey | DeleteKeys, part: ResponseOp) -> None:
+    def _delete(self, change: DeleteKeys) -> bytes:
+        """Replay a deletion, and return its response without previous records."""
+        deleted = self.reads.delete(change.keys)
+        count = b"\x10" + VARINT[deleted] if deleted else b""
+        return encode_revision(self.reads.revision) + count
+
+    def _change_with_previous(self, change: PutKey | DeleteKeys) -> bytes | _RangeRead:
         reads = self.reads
         if isinstance(change, PutKey):
+            before = reads.encoded(change.key)
             reads.put(change)
-            part.response_put.header.revision = reads.revision
-        else:
-            part.response_delete_range.deleted = reads.delete(change.keys)
-            part.response_delete_range.header.revision = reads.revision
+            # `prev_kv` has the same tag as the `kvs` of a range.
+            previous = encode_kvs([(change.key, before)] if before else [])
+            return _operation(_PUT, encode_revision(reads.revision) + previous)
+        if not reads.counts[0]:
+            return _operation(_DELETE, self._delete(change))
+        read = self._begin_range(_DELETE, RangeQuery(change.keys))
+        read.pieces.append(self._delete(change))
+        return read
 
-    def _read_previous(self, change: PutKey | DeleteKeys, part: ResponseOp) -> None:
-        if isinstance(change, PutKey):
-            if before := self.reads.get(change.key):
-                part.response_put.prev_kv.CopyFrom(key_value_of(change.key, before))
-        elif self.reads.counts[0]:
-            self._begin_range(part, RangeQuery(change.keys))
-
-    def _read(self, request: RangeRequest, part: ResponseOp) -> None:
-        reads, query = self.reads, query_of(request)
-        part.response_range.header.revision = reads.revision
+    def _read(self, request: RangeRequest) -> bytes | _RangeRead:
+        reads, key, revision = self.reads, request.key, request.revision
+        header = encode_revision(reads.revision)
         if request.range_end:
-            self._begin_range(part, query, request.revision)
-            return
+            read = self._begin_range(_RANGE, query_of(request), revision)
+            read.pieces.append(header)
+            return read
         backend = self.backend
         if self.postponed_keys or (
             backend.turns.reads.is_over()
-            and (
-                request.revision > 0
-                or not backend.database.store.is_quick_to_read(request.key)
-            )
+            and (revision > 0 or not backend.database.store.is_quick_to_read(key))
         ):
             # The key may be on the disk, so it is read from a view in a later turn.
             # Single keys still count towards the size in order, and before all ranges.
-            read = _RangeRead(part, query, reads.view(request.revision))
+            read = _RangeRead(_RANGE, [header], query_of(request), reads.view(revision))
             self.ranges.insert(self.postponed_keys, read)
             self.postponed_keys += 1
-            return
-        record = reads.get(request.key, request.revision)
-        found = [] if record is None else [(request.key, encode_record(record))]
-        self._fill(part, query, select(query, found, reads.revision))
+            return read
+        record = reads.encoded(key, revision)
+        found = [] if record is None else [(key, record)]
+        self._check_size()
+        counts = encode_counts(len(found), more=False)
+        keys_only = False
+        if not has_only_key(request):
+            query = query_of(request)
+            found = list(select(query, found, reads.revision).records)
+            keys_only = query.keys_only
+        if found:
+            self.size += len(key) + len(found[0][1])
+        return _operation(_RANGE, header + encode_kvs(found, keys_only) + counts)
 
     def _begin_range(
-        self, part: ResponseOp, query: RangeQuery, revision: int = 0
-    ) -> None:
+        self, kind: bytes, query: RangeQuery, revision: int = 0
+    ) -> _RangeRead:
         """Read a range now if it is short and there is time, or else open a view."""
-        found = self._read_short_range(query.keys, revision)
+        reads, found = self.reads, self._read_short_range(query.keys, revision)
         if found is None:
-            self.ranges.append(_RangeRead(part, query, self.reads.view(revision)))
+            read = _RangeRead(kind, [], query, reads.view(revision))
         else:
-            result = select(query, found, self.reads.revision)
-            self.ranges.append(_RangeRead(part, query, result))
+            read = _RangeRead(kind, [], query, select(query, found, reads.revision))
+        self.ranges.append(read)
+        return read
 
     def _read_short_range(self, keys: KeyRange, revision: int) -> list[Found] | None:
         # One batch of outcomes may have more reads than a turn has time for.
@@ -212,7 +278,9 @@ class _Responder:
         ranges = self.ranges
         while ranges and isinstance(result := ranges[0].source, RangeResult):
             read = ranges.popleft()
-            self._fill(read.part, read.query, result)
+            self._check_size()
+            self._add_records(read, result.records)
+            _add_counts(read, result)
 
     @inlineCallbacks
     def read_long_ranges(self) -> Steps[None]:
@@ -238,41 +306,26 @@ class _Responder:
             self.reads.close()
             slot.release()
 
-    def _fill(self, part: ResponseOp, query: RangeQuery, result: RangeResult) -> None:
-        """
-        Put the `result` of a read into its `part` of the transaction's response.
-
-        @raise EtcdError: the earlier reads already exceed `MAX_RESPONSE_BYTES`.
-        """
-        self._add_counts(part, result)
-        self._add_records(part, query, result.records)
-
     def _fill_in_slices(self, read: _RangeRead, result: RangeResult) -> Steps[None]:
-        """Like `_fill` for a long `result`, with pauses for other requests."""
-        self._add_counts(read.part, result)
+        """Put a long `result` into the response, with pauses for other requests."""
+        self._check_size()
         for start in range(0, len(result.records), PART_KEYS):
             if start:
                 yield self.backend.turns.turn()
-            records = result.records[start : start + PART_KEYS]
-            self._add_records(read.part, read.query, records)
+            self._add_records(read, result.records[start : start + PART_KEYS])
+        _add_counts(read, result)
 
-    def _add_counts(self, part: ResponseOp, result: RangeResult) -> None:
-        """Begin to fill `part`, unless the response is already too large."""
+    def _check_size(self) -> None:
+        """Raise `EtcdError` if the reads so far exceed `MAX_RESPONSE_BYTES`."""
         if self.size > MAX_RESPONSE_BYTES:
             raise self._too_large()
-        if not part.HasField("response_delete_range"):
-            counts = encode_counts(result.count, result.more)
-            part.response_range.MergeFromString(counts)
 
-    def _add_records(
-        self, part: ResponseOp, query: RangeQuery, records: Sequence[Found]
-    ) -> None:
+    def _add_records(self, read: _RangeRead, records: Sequence[Found]) -> None:
         self.size += _size_of(records)
-        if part.HasField("response_delete_range"):
-            previous = b"".join(encode_previous(records))
-            part.response_delete_range.MergeFromString(previous)
+        if read.kind == _DELETE:
+            read.pieces.append(b"".join(encode_previous(records)))
         else:
-            part.response_range.MergeFromString(encode_kvs(records, query.keys_only))
+            read.pieces.append(encode_kvs(records, read.query.keys_only))
 
     def _too_large(self) -> EtcdError:
         """
@@ -284,6 +337,13 @@ class _Responder:
             return limit_errors.too_large(Limit.RESPONSE_SIZE, detail)
         # The records have grown since the preview, and it is too late to refuse.
         return errors.response_too_large()
+
+
+def _add_counts(read: _RangeRead, result: RangeResult) -> None:
+    """End the response of `read`, and let go of the records that it now contains."""
+    if read.kind == _RANGE:
+        read.pieces.append(encode_counts(result.count, result.more))
+    read.source = None
 
 
 def _size_of(records: Sequence[Found]) -> int:

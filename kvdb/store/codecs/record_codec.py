@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from attrs import evolve, frozen
+from attrs import define, evolve
 
 from kvdb.raft.messages import ConfState
 from kvdb.store.codecs.command_codec import CommandType
@@ -33,7 +33,11 @@ The flag in the operation byte of an encoded put or delete event that says that 
 event has the same revision as the event before it, as in a transaction.
 """
 
-_PUT: Final = CommandType.PUT
+_OPERATIONS: Final = {
+    kind | flag: kind
+    for kind in (CommandType.PUT, CommandType.DELETE)
+    for flag in (0, JOINS)
+}
 _OUTCOME: Final = struct.Struct(">BQ8s")
 _DIGITS: Final = frozenset(b"0123456789")
 _MOST_DIGITS: Final = 20
@@ -62,7 +66,7 @@ def decode_record(data: bytes) -> Record:
     return Record(data[RECORD.size :], create, mod, version, lease)
 
 
-@frozen(slots=True)
+@define(slots=True, unsafe_hash=True)  # frozen would triple the time to create one
 class Event:
     """
     One put or delete of one key, as the history records it.
@@ -92,19 +96,19 @@ def decode_events(data: bytes) -> list[Event]:
     @raise ValueError: the data is truncated.
     """
     events: list[Event] = []
-    start = 0
-    while start < len(data):
-        key_start = start + EVENT.size
-        if key_start > len(data):
+    # The loop runs for every change, and local names are faster than global ones.
+    start, end, unpack, head = 0, len(data), EVENT.unpack_from, EVENT.size
+    while start < end:
+        key_start = start + head
+        if key_start > end:
             raise ValueError("an event is truncated in its header")
-        length, operation, previous, time_ms = EVENT.unpack_from(data, start)
+        length, operation, previous, time_ms = unpack(data, start)
         start = key_start + length
-        if start > len(data):
+        if start > end:
             raise ValueError("an event is truncated in its key")
+        kind = _OPERATIONS.get(operation) or CommandType(operation & ~JOINS)
         key = data[key_start:start]
-        joins = operation >= JOINS
-        kind = _PUT if operation & ~JOINS == _PUT else CommandType(operation & ~JOINS)
-        events.append(Event(kind, previous, time_ms, key, joins))
+        events.append(Event(kind, previous, time_ms, key, operation >= JOINS))
     return events
 
 
