@@ -21,11 +21,11 @@ from kvdb.etcd.calls import Caller
 from kvdb.etcd.messages import RangeRequest, RequestOp, TxnRequest
 from kvdb.etcd.services.kv import KV
 from kvdb.etcd.transactions.txn import Txn
-from kvdb.http.connection import HTTPConnection
 from kvdb.http2.engine import Engine
 from kvdb.node.leases.lease_expiry import MAX_ENDING_KEYS, LeaseExpiry
 from kvdb.node.unreplicated import apply_now
 from kvdb.rest.context import RestSettings
+from kvdb.rest.dispatch import Dispatcher
 from kvdb.rest.server import make_site
 from kvdb.store.commands import Compact, EndLease, GrantLease, Put
 from kvdb.store.engine.memory import MemoryEngine
@@ -87,11 +87,15 @@ def test_closing_connections_do_not_renew_the_time():
     assert lane.is_over()
 
 
+@pytest.mark.parametrize("has_fast_path", [True, False])
 @pytest.mark.parametrize("is_split", [False, True])
-def test_a_herd_of_requests_does_not_hold_up_a_probe(monkeypatch, is_split):
+def test_a_herd_of_requests_does_not_hold_up_a_probe(
+    monkeypatch, is_split, has_fast_path
+):
     clock = Clock()
-    site = make_site(LocalDatabase(clock), clock, RestSettings())
-    calls = slow_down(monkeypatch, clock, HTTPConnection, "allContentReceived")
+    settings = RestSettings(has_fast_path=has_fast_path)
+    site = make_site(LocalDatabase(clock), clock, settings)
+    calls = slow_down(monkeypatch, clock, Dispatcher, "serve")
     head = b"POST /v3/kv/range HTTP/1.1\r\nHost: n\r\nContent-Length: 14\r\n\r\n"
     body = b'{"key":"YQ=="}'
     herd = [ask(site, head if is_split else head + body) for _ in range(HERD)]
@@ -244,7 +248,7 @@ def test_large_leases_end_in_turn_and_a_small_one_does_not_wait():
 def test_watches_read_a_slow_history_over_several_turns(monkeypatch):
     clock, heard = Clock(), []
     database = cold_database(clock)
-    calls = slow_down(monkeypatch, clock, MemoryEngine, "get")
+    calls = slow_down(monkeypatch, clock, Store, "record_of_put")
     listener: Any = SimpleNamespace(changed=heard.extend)
     database.watch(Selection(ALL_KEYS), 1, listener)
     assert_spread(clock, calls)

@@ -133,4 +133,4 @@ async def test_grpcio_as_a_client() -> None:
         await deferLater(CLOCK, 0)  # `Turns` measures a turn until the next one begins
     finally:
         await port.stopListening()
-    assert served.counts[PUT, 0] == 102  # type: ignore[index]
+    assert served.ledger.counts[PUT, 0] == 102  # type: ignore[index]

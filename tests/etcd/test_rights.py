@@ -12,7 +12,7 @@ from kvdb.common.lanes import Lane
 from kvdb.database import MembershipRefused, Stopping
 from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.errors import error_of
-from kvdb.etcd.messages import METHODS, AuthenticateRequest, WatchRequest
+from kvdb.etcd.messages import METHODS, AuthenticateRequest, WatchRequest, WatchResponse
 from kvdb.store.access.account_change import (
     AccountChange,
     ChangeAccounts,
@@ -284,7 +284,9 @@ def test_a_watch_that_waits_for_an_earlier_one_loses_a_revoked_right(member):
         stream.received(WatchRequest(create_request={"key": key}))
     change(member, LOSS)
     first.callback(None)
-    assert [one.canceled for one in made.sent] == [False, True] and is_denied(made)
+    created, refused = made.sent
+    assert not WatchResponse.FromString(created).canceled
+    assert refused.canceled and "permission denied" in refused.cancel_reason
 
 
 @pytest.mark.parametrize("name", ["Lock", "Campaign", "Observe"])

@@ -17,7 +17,7 @@ def member():
 
 @pytest.mark.parametrize("target", ["KEY", "MOD", "CREATE", "VERSION"])
 def test_a_sorted_range_keeps_no_values(member, monkeypatch, target):
-    monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 1000)
+    monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 3000)
     monkeypatch.setattr(range_query, "MAX_SORTED_BYTES", 5000)
     request = RangeRequest(
         **QUEUE, keys_only=True, sort_target=target, sort_order="DESCEND"

@@ -14,7 +14,7 @@ from kvdb.common.key_range import with_prefix
 from kvdb.database import Selection
 from kvdb.server.metrics.etcd_metrics import ETCD_METRICS
 from kvdb.server.metrics.table import COUNTER, METRICS
-from tests.server.metrics.test_exposition import samples
+from tests.server.metrics.scraping import samples
 from tests.server.nodes import STEADY, Nodes, with_nodes
 from tests.support import ROOT
 from tests.support.processes import PATIENCE, ask, until

@@ -8,7 +8,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from prometheus_client.parser import text_string_to_metric_families
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.database import NodeStatus
@@ -17,6 +16,7 @@ from kvdb.server.metrics.table import METRICS
 from kvdb.store.commands import Delete, Put
 from kvdb.telemetry.histogram import BOUNDS, Histogram, quantile
 from scripts.reference.metrics import name_of
+from tests.server.metrics.scraping import samples
 from tests.server.nodes import Nodes, with_nodes
 from tests.support.local_database import Server
 from tests.support.processes import ask, local_cluster, until
@@ -139,16 +139,6 @@ async def test_nodes_of_one_process_have_separate_counters(nodes: Nodes) -> None
 def gone(status: Callable[[], NodeStatus], member: int) -> bool:
     """Whether a node no longer knows a member."""
     return member not in {one.id for one in status().members}
-
-
-def samples(body: bytes) -> dict[str, float]:
-    """The samples by name and labels."""
-    found = {}
-    for family in text_string_to_metric_families(body.decode()):
-        for sample in family.samples:
-            labels = ",".join(f"{k}={v}" for k, v in sorted(sample.labels.items()))
-            found[f"{sample.name}{{{labels}}}"] = sample.value
-    return found
 
 
 def scrape(url: str) -> dict[str, float]:

@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.node.backup.online import Backups
 from kvdb.store.commands import (
+    Compact,
     Put,
     Record,
 )
@@ -98,6 +99,7 @@ class RocksDirectoryTests(OnRocks):
     def test_a_file_for_etcd_leaves_nothing_wherever_it_ends(self) -> None:
         for number in range(2000):
             self.do(Put(b"%d" % number, bytes(50)))
+        self.do(Compact(1000))
         backups = Backups(self.store, lambda: 0.0)
         taken, is_whole = 0, False
         while not is_whole:
@@ -111,6 +113,8 @@ class RocksDirectoryTests(OnRocks):
     def test_the_engine_of_a_file_for_etcd_is_flushed_early(self) -> None:
         """Closing it would flush it in the reactor thread."""
         self.do(Put(b"k", b"v"))
+        self.do(Put(b"later", b"v"))
+        self.do(Compact(self.store.revision))  # only keys without history are sorted
         begun: list[str] = []
         self.patch(RocksEngine, "begin_flush", lambda one: begun.append(one.path))
         backup = Backups(self.store, lambda: 0.0).open_for_etcd()
