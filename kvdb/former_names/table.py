@@ -1,7 +1,8 @@
 """
 Where the modules and names of earlier releases are now.
 
-Rule: a row is never removed, and its right side follows every later move.
+Rules: a row is never removed, and its right side follows every later move.  Only a name
+of release 0.3.0 gets a new row; a newer internal name may change or vanish without one.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ MODULES: Final = {
     "kvdb.cli.backup_source": "kvdb.transfer.backup_source",
     "kvdb.cli.bench": "kvdb.cli.cluster.bench",
     "kvdb.cli.blocking": "kvdb.cli.runtime.blocking",
-    "kvdb.cli.blocking_http": "kvdb.former_names.blocking_http",
+    "kvdb.cli.blocking_http": "kvdb.former_adapters.blocking_http",
     "kvdb.cli.cert": "kvdb.cli.machines.cert",
     "kvdb.cli.check": "kvdb.cli.files.check",
     "kvdb.cli.cluster": "kvdb.cli.cluster.state",
     "kvdb.cli.command_client": "kvdb.cli.runtime.command_client",
     "kvdb.cli.console": "kvdb.cli.runtime.console",
     "kvdb.cli.du": "kvdb.cli.keys.du",
-    "kvdb.cli.etcd_file": "kvdb.former_names.stored_sources",
+    "kvdb.cli.etcd_file": "kvdb.former_adapters.stored_sources",
     "kvdb.cli.etcd_notes": "kvdb.cli.files.etcd_notes",
     "kvdb.cli.etcd_source": "kvdb.transfer.etcd_source",
     "kvdb.cli.export_keys": "kvdb.cli.keys.export_keys",
@@ -41,7 +42,7 @@ MODULES: Final = {
     "kvdb.cli.formats.toml_document": "kvdb.transfer.formats.toml_document",
     "kvdb.cli.gateway_calls": "kvdb.transfer.gateway_calls",
     "kvdb.cli.history": "kvdb.cli.keys.history",
-    "kvdb.cli.history_calls": "kvdb.former_names.transfer",
+    "kvdb.cli.history_calls": "kvdb.former_adapters.transfer",
     "kvdb.cli.import_keys": "kvdb.cli.keys.import_keys",
     "kvdb.cli.import_preview": "kvdb.cli.keys.import_preview",
     "kvdb.cli.import_sources": "kvdb.transfer.import_sources",
@@ -264,10 +265,10 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "RESERVED_FILES": "kvdb.server.open_files:RESERVED_FILES"
     },
     "kvdb.server.backup_threads": {
-        "ThreadedDestination": "kvdb.former_names.backup_threads:ThreadedDestination"
+        "ThreadedDestination": "kvdb.former_adapters.backup_threads:ThreadedDestination"
     },
     "kvdb.cli.import_target": {
-        "ImportTarget": "kvdb.former_names.transfer:ImportTarget",
+        "ImportTarget": "kvdb.former_adapters.transfer:ImportTarget",
         "MAX_WRITE_KEYS": "kvdb.transfer.writer:MAX_WRITE_KEYS",
     },
     "kvdb.cli.keys.import_keys": {
@@ -278,14 +279,14 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "Asked": "kvdb.cli.main:ParsedCommand",
     },
     "kvdb.cli.runtime.options": {
-        "uses_tls": "kvdb.former_names.blocking_http:uses_tls",
+        "uses_tls": "kvdb.former_adapters.blocking_http:uses_tls",
         "DEFAULT_ENDPOINTS": "kvdb.client.profile:DEFAULT_ENDPOINTS",
     },
     "kvdb.cli.runtime.blocking": {
         "BlockingClient": "kvdb.cli.runtime.command_client:CommandClient",
         "BlockingTransport": "kvdb.client.network.blocking:BlockingTransport",
         "Clock": "kvdb.client.settings:Clock",
-        "NeedsReactor": "kvdb.former_names.blocking_http:NeedsReactor",
+        "NeedsReactor": "kvdb.former_adapters.blocking_http:NeedsReactor",
     },
     "kvdb.client.adapters": {
         "AHEAD_ITEMS": "kvdb.client.settings:AHEAD_ITEMS",
@@ -347,7 +348,10 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "kvdb.etcd.services.watch": {
         "Kept": "kvdb.etcd.services.watch:EventOptions",
     },
-    "kvdb.former_names.blocking_http": {
+    "kvdb.node.backup_shipper": {
+        "BackupShipper": "kvdb.former_adapters.earlier_destination:BackupShipper"
+    },
+    "kvdb.former_adapters.blocking_http": {
         "MAX_LINE_BYTES": "kvdb.client.network.http1:MAX_LINE_BYTES",
         "MAX_RESPONSE_HEADERS": "kvdb.client.network.http1:MAX_RESPONSE_HEADERS",
         "SOCKET_READ_BYTES": "kvdb.client.network.connections:SOCKET_READ_BYTES",
@@ -356,7 +360,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "MAX_TOGETHER": "kvdb.http.compression:MAX_CONCURRENT_COMPRESSIONS",
     },
     "kvdb.bolt.pages": {
-        "free_list_page": "kvdb.former_names.bolt_pages:free_list_page"
+        "free_list_page": "kvdb.former_adapters.bolt_pages:free_list_page"
     },
     "kvdb.node.storage.compaction": {"GARBAGE": "kvdb.node.storage.garbage:GARBAGE"},
     "kvdb.node.pump": {
@@ -381,9 +385,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "kvdb.rest.fast_path": {
         "MAX_CACHED_HEADS": "kvdb.http.heads:MAX_CACHED_HEADS",
         "MAX_HEAD_BYTES": "kvdb.http.heads:MAX_HEAD_BYTES",
-        "NOT_PLAIN": "kvdb.former_names.plain_heads:NOT_PLAIN",
-        "body_length": "kvdb.former_names.plain_heads:body_length",
-        "split_authorization": "kvdb.former_names.plain_heads:split_authorization",
+        "NOT_PLAIN": "kvdb.former_adapters.plain_heads:NOT_PLAIN",
+        "body_length": "kvdb.former_adapters.plain_heads:body_length",
+        "split_authorization": "kvdb.former_adapters.plain_heads:split_authorization",
     },
     "kvdb.rest.routes": {
         "API": "kvdb.rest.over_twisted:API",
@@ -401,11 +405,11 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "json_escape": "kvdb.common.escaping:json_escape",
     },
     "kvdb.cli.snapshot_continuous": {
-        "restore_url": "kvdb.former_names.stored_sources:restore_url",
-        "verify_url": "kvdb.former_names.stored_sources:verify_url",
+        "restore_url": "kvdb.former_adapters.stored_sources:restore_url",
+        "verify_url": "kvdb.former_adapters.stored_sources:verify_url",
     },
     "kvdb.offline.backup_store": {
-        "open_backup": "kvdb.former_names.stored_sources:open_backup"
+        "open_backup": "kvdb.former_adapters.stored_sources:open_backup"
     },
     "kvdb.offline.etcd_files": {"open_source": "kvdb.offline.sources:open_source"},
     "kvdb.interfaces": {

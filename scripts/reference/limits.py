@@ -21,7 +21,7 @@ import kvdb
 
 _FIELD: Final = re.compile(r"\{([\w.]+)(?:\[(\d)\])?(?::(\w+))?\}")
 _BINARY_UNITS: Final = (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10))
-_SKIPPED_PACKAGES: Final = {"former_names", "simulation"}
+_SKIPPED_PACKAGES: Final = {"former_adapters", "former_names", "simulation"}
 
 
 @attrs.frozen(kw_only=True)

@@ -54,7 +54,6 @@ from kvdb.node.backup.destination import (
     ChainEnd,
     Claimed,
 )
-from kvdb.node.backup.earlier_destination import as_current_destination
 from kvdb.node.backup.online import Backups, OpenBackup
 from kvdb.node.backup.progress import WITNESS_ENTRIES, BackupProgress
 from kvdb.node.pump import Pump, PumpObserver
@@ -160,7 +159,7 @@ class BackupShipper(PumpObserver):
 
     pump: Pump
     backups: Backups
-    destination: BackupDestination = field(converter=as_current_destination)
+    destination: BackupDestination
     progress: BackupProgress
     is_upgraded: Callable[[], bool] = lambda: False
     # The last entry of the chain that is being written; None until a chain is begun.

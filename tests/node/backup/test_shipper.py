@@ -1,5 +1,6 @@
 """Continuous backup by whole members in virtual time, to a destination in memory."""
 
+from importlib import import_module
 from types import SimpleNamespace
 
 import pytest
@@ -136,7 +137,9 @@ def test_every_member_shows_the_backup_that_the_leader_writes():
         assert status.warnings == []
 
 
-def test_a_destination_that_was_written_for_release_0_3_0():
+def test_a_destination_that_was_written_for_release_0_3_0(monkeypatch):
+    former = import_module("kvdb.node.backup_shipper").BackupShipper
+    monkeypatch.setattr("kvdb.node.node.BackupShipper", former)
     storage = Storage()
     earlier = SimpleNamespace(
         claim=lambda cluster_id, instances: storage.claim(

@@ -1,4 +1,4 @@
-"""Lets a member use a destination that implements the interface of release 0.3.0."""
+"""Lets a shipper use a destination that implements the interface of release 0.3.0."""
 
 from __future__ import annotations
 
@@ -10,8 +10,17 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from kvdb.backup.place import Claimant
 from kvdb.backup.retention import Retention
+from kvdb.node.backup import shipper
 from kvdb.node.backup.destination import BackupDestination, BackupFailed, Claimed
 from kvdb.raft.messages import Entry
+
+
+class BackupShipper(shipper.BackupShipper):
+    """The shipper of release 0.3.0, which takes the destinations of that release."""
+
+    def __init__(self, *args: Any, **keywords: Any) -> None:
+        super().__init__(*args, **keywords)
+        self.destination = as_current_destination(self.destination)
 
 
 def as_current_destination(destination: object) -> BackupDestination:
