@@ -25,6 +25,7 @@ Begin with `administrator`, and then read `install` and `apply`.
     install, system        installs a machine's directory as a systemd service
     probe                  asks a running member for its certificate and its CAs
     instructions           the commands that an administrator runs next
+    build_backend          builds the wheel, without leftovers of earlier builds
     hosts, files, errors   validation of hosts, atomic writes, and the error
 
 Rules: the CA's key never leaves the administrator's directory; a file is readable only

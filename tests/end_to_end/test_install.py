@@ -14,6 +14,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import zipfile
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
@@ -206,6 +207,22 @@ for code in (
     except (AttributeError, ImportError) as error:
         print(error)
 """
+
+
+def test_a_wheel_has_nothing_of_an_earlier_build(tmp_path: Path) -> None:
+    checkout, stale = tmp_path / "checkout", "kvdb/of_another_release.py"
+    for name in ("kvdb", "twisted"):
+        ignore = shutil.ignore_patterns("__pycache__")
+        shutil.copytree(ROOT / name, checkout / name, ignore=ignore)
+    for name in ("LICENSE", "README.md", "pyproject.toml"):
+        shutil.copy(ROOT / name, checkout)
+    (checkout / "build/lib/kvdb").mkdir(parents=True)
+    (checkout / "build/lib" / stale).touch()
+    run([sys.executable, "-m", "build", "--wheel", "-o", tmp_path, checkout], tmp_path)
+    with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
+        assert "kvdb/database.py" in wheel.namelist() and stale not in wheel.namelist()
+    # An earlier release, to which the user goes back, would pack what is left.
+    assert not (checkout / "build/lib").exists()
 
 
 def test_the_client_alone(tmp_path: Path) -> None:
