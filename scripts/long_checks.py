@@ -54,10 +54,14 @@ def _at_least(least: int) -> Callable[[str], bool]:
     )
 
 
+def _without_paths(size: str) -> str:
+    """Remove the options that name directories of the machine from a SIZE."""
+    return " ".join(re.sub(r"--(output|data-dir|baseline)[ =]+\S+", "", size).split())
+
+
 def _is_whole_preset(options: str) -> bool:
     """Whether `options` select the preset `performance`, and leave its sizes alone."""
-    rest = re.sub(r"--(output|data-dir|baseline)[ =]\S+", "", options)
-    return rest.replace("=", " ").split() == ["--preset", "performance"]
+    return _without_paths(options).replace("=", " ") == "--preset performance"
 
 
 CHECKS: Final = {
@@ -187,7 +191,12 @@ def run(root: Path, name: str, size: str, command: list[str]) -> int:
             print(f"This run does not count for a release, because it skipped: {part}")
             return 0
     today = datetime.datetime.now(datetime.UTC).date().isoformat()
-    result = {"size": size, "commit": commit, "date": today, "source": source}
+    result = {
+        "size": _without_paths(size),
+        "commit": commit,
+        "date": today,
+        "source": source,
+    }
     record(root, name, {**result, "skipped": skipped})
     print(f"Recorded in {RECORDS}: {name} has passed on {commit}.")
     return 0

@@ -121,6 +121,12 @@ def test_runs_that_do_not_count(tree, words, status):
     assert "passed on" not in script(tree)[1]
 
 
+def test_a_record_names_no_directory_of_the_machine(tree):
+    script(tree, "bench", "--output=/a --preset performance --baseline /b", "true")
+    recorded = json.loads((tree / RECORDS).read_text())
+    assert recorded["bench"]["size"] == "--preset performance"
+
+
 def test_a_failure_removes_an_earlier_pass(tree):
     for name, size in (("sim", "3000"), ("chaos", "15")):
         script(tree, name, size, "true")
