@@ -246,8 +246,6 @@ class Guard:
         compared between members.
     @ivar revocations: how often the accounts in the store have lost permissions.
     @ivar generation: a counter that rises each time the access rules are replaced.
-    @ivar _changed: called when the rules, `confirm`, `token_key` or `revocations` have
-        changed; see `on_change`.
     @ivar revoked: called with the reason when clients may have lost permissions.
     """
 
@@ -259,7 +257,6 @@ class Guard:
     confirm: Callable[[], Deferred[None]] | None = None
     token_key: bytes = field(default=b"", repr=False)
     revocations: int = 0
-    _changed: Callable[[], None] = lambda: None
     revoked: Callable[[str], None] = field(kw_only=True)
     has_initial_accounts: bool = field(default=False, kw_only=True)
     certificates_are_optional: bool = field(default=False, kw_only=True)
@@ -305,13 +302,6 @@ class Guard:
     def _users(self) -> Mapping[str, User]:
         return {} if self.access is None else self.access.users
 
-    def on_change(self, listener: Callable[[], None]) -> None:
-        """
-        Call `listener` after each change of the rules, in place of an earlier listener.
-        The listener is not a constructor argument, because it needs the guard itself.
-        """
-        self._changed = listener
-
     def replace(self, access: Access | None) -> None:
         """
         Put the rules `access` in force; None lifts all restrictions.  The checks of
@@ -319,7 +309,6 @@ class Guard:
         """
         self.access = access
         self.generation += 1
-        self._changed()
 
     def by_certificate(self, name: str | None) -> Principal:
         """

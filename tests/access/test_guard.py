@@ -185,8 +185,6 @@ class AuthenticationTests(SynchronousTestCase):
         self.assertEqual(self.identify(READER).name, "reader")
 
     def test_a_new_file_clears_the_cache(self) -> None:
-        told: list[int] = []
-        self.guard.on_change(lambda: told.append(1))
         self.identify(READER)
         self.identify(WRONG)
         fewer = access()
@@ -197,7 +195,6 @@ class AuthenticationTests(SynchronousTestCase):
         self.beside.at_once = True
         self.beside.work()
         self.assertEqual(self.successResultOf(halfway).name, "admin")
-        self.assertEqual(told, [1])
         self.assertIsNone(self.guard.known(READER))
         self.assertIsInstance(self.identify(READER), AccessDenied)
 
