@@ -128,9 +128,12 @@ def test_keys_below_the_prefixes_of_etcd(prefix):
         (None, "kvdb.server"),
         ("0.1.0", "kvdb.server.service"),
         ("f4a6f46", "kvdb.service"),
+        ("before-0.1.0", "kvdb.service"),
     ],
 )
 def test_log_namespaces(release, namespace):
-    file = io.StringIO()
-    Logger("kvdb.server", observer=observer_to(file, "json", "info", release)).info("")
+    file, options = io.StringIO(), Options()
+    options.parseOptions(["--log-namespaces", release] if release else [])
+    observer = observer_to(file, "json", "info", options["log-namespaces"])
+    Logger("kvdb.server", observer=observer).info("")
     assert json.loads(file.getvalue())["namespace"] == namespace

@@ -195,11 +195,18 @@ def parse_client_url(text: str) -> str:
     return text.rstrip("/")
 
 
-def choice_parser(*words: str) -> Callable[[str], str]:
-    """Return a parser that accepts one of `words`, in upper or lower case."""
+def choice_parser(
+    *words: str, aliases: Mapping[str, str] | None = None
+) -> Callable[[str], str]:
+    """
+    Return a parser that accepts one of `words`, in upper or lower case.
+
+    @param aliases: other spellings of the words, which an error does not list.
+    """
+    spellings = {"warning": "warn", **(aliases or {})}
 
     def parse(text: str) -> str:
-        word = "warn" if text.lower() == "warning" else text.lower()
+        word = spellings.get(text.lower(), text.lower())
         if word in words:
             return word
         raise ValueError(f"{text!r} is not one of {', '.join(words)}")

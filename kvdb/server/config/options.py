@@ -527,7 +527,7 @@ OBSOLETE: Final = (
         "log-namespaces",
         "RELEASE",
         "Log under the namespaces of an earlier release.",
-        choice_parser(*FORMER_NAMESPACES),
+        choice_parser(*FORMER_NAMESPACES, aliases={"f4a6f46": "before-0.1.0"}),
     ),
 )
 """The options that work for the sake of earlier releases, and that `--help` omits."""

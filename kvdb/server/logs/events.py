@@ -73,7 +73,7 @@ MAX_ROTATED_FILES: Final = 100
 
 FORMER_NAMESPACES: Final[Mapping[str, Mapping[str, str]]] = {
     "0.1.0": {"kvdb.server": "kvdb.server.service", "kvdb.tls": "kvdb.tls.reload"},
-    "f4a6f46": {
+    "before-0.1.0": {
         "kvdb.http": "kvdb.rest",
         "kvdb.server": "kvdb.service",
         "kvdb.server.security": "kvdb.security",
