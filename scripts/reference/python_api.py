@@ -58,6 +58,22 @@ PLUMBING: Final = {
 }
 """The attributes without an underscore that only kvdb itself has a use for."""
 
+CLIENT_TASKS: Final = {
+    "Reading and writing keys": "get put delete compare_and_set txn txn_json",
+    "Working with a prefix": "list pages count usage delete_prefix",
+    "Watching changes": "watch watched_mapping",
+    "Using the history": "history revision_at compact",
+    "Using leases": "kept_lease create_lease keep_alive renew_lease renew_within"
+    " end_lease lease lease_keys leases",
+    "Coordinating programs": "lock semaphore elect lead owner registration queue"
+    " counter",
+    "Inspecting and backing up a cluster": "health status top snapshot",
+    "Changing the members": "members add_member update_member promote_member"
+    " remove_member transfer_leadership",
+    "Other methods of a client": "call_etcd new_idempotency_key close",
+}
+"""The headings under which the methods of a client are described, in order."""
+
 SPELLED_OUT: Final = {
     r"\b(model|wrappers)\.": "",
     r"\bKey\b": "bytes | str",
@@ -200,12 +216,23 @@ def _class(prefix: str, name: str, kind: type[Any]) -> Iterator[str]:
     if rows := [row for key, row in attributes.items() if key not in hidden]:
         yield "Attributes:"
         yield "\n".join(rows)
+    methods = {}
     for member, found in members.items():
         function = found.__func__ if isinstance(found, classmethod) else found
         # A method without a docstring is one of `Mapping`, or of a Twisted interface.
         if inspect.isfunction(function) and function.__doc__:
+            methods[member] = function
+    groups = {"": list(methods)}
+    if heading == "Client":
+        groups = {task: names.split() for task, names in CLIENT_TASKS.items()}
+        if unplaced := set(methods).difference(*groups.values()):
+            raise ValueError(f"add {', '.join(sorted(unplaced))} to CLIENT_TASKS")
+    for task, names in groups.items():
+        if task:
+            yield f"### {task}"
+        for member in names:
             yield f"#### `{heading}.{member}`"
-            yield from _function(prefix, member, function)
+            yield from _function(prefix, member, methods[member])
 
 
 def _attributes(bases: list[type[Any]], members: dict[str, Any]) -> dict[str, str]:
