@@ -116,7 +116,7 @@ def check_membership(admin: Administrator, probe: Probe) -> None:
         if not admin.machines_among([url]):
             raise DeployError(
                 f"the member at {url} is not in {admin.path / RECORD_FILE}, and would"
-                ' get no new certificate: add it there, or use "member replace"'
+                ' get no new certificate: add it there, or use "member replace ID"'
             )
     admin.keep_machines(urls)
 

@@ -33,7 +33,7 @@ REMEDIES: Final[dict[type, str]] = {
     AcknowledgedLost: (
         "{log} has lost entries that this member had acknowledged: it was restored"
         " from an older copy, or its disk lost what it had confirmed.  Start this"
-        " member with its original directory; or replace it (kvdbctl member replace)"
+        " member with its original directory; or replace it (kvdbctl member replace ID)"
     ),
 }
 """Advice for the operator, by the type of the error that showed a loss of durable data.

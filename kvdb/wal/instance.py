@@ -27,9 +27,9 @@ _TEXT_BYTES: Final = 17
 
 INSTANCE_REMEDY: Final = (
     "Mount or restore the matching part.  If it is lost: in a cluster of several"
-    " members, replace this one (kvdbctl member replace); in a cluster of one, restore"
-    " a backup into an empty data directory (kvdbctl snapshot restore), or rescue what"
-    " can be read (kvdbctl recover)"
+    " members, replace this one (kvdbctl member replace ID); in a cluster of one,"
+    " restore a backup into an empty data directory (kvdbctl snapshot restore), or"
+    " rescue what can be read (kvdbctl recover)"
 )
 
 

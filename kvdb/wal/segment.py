@@ -63,7 +63,7 @@ class CorruptLog(Exception):
         super().__init__(
             f"{path} is corrupt at offset {offset} ({why}).  The disk lost data that"
             " it had confirmed: check it.  If the other members are healthy, replace"
-            " this one (kvdbctl member replace); otherwise restore a backup, or"
+            " this one (kvdbctl member replace ID); otherwise restore a backup, or"
             " rescue what can be read (kvdbctl recover)"
         )
         self.path = path
@@ -79,7 +79,7 @@ CUT_SHORT: Final = (
 
 CUT_SHORT_REMEDY: Final = (
     "check the disk, and whether the directory was copied completely; if other members"
-    " are healthy, replace this one (kvdbctl member replace); otherwise check the"
+    " are healthy, replace this one (kvdbctl member replace ID); otherwise check the"
     " latest writes, and restore a backup if it has more of them"
 )
 """What an operator does about a segment whose file has lost its end."""

@@ -38,8 +38,8 @@ LOST: Final = (
 )
 
 REMEDY: Final = (
-    "replace the member (kvdbctl member replace); if a majority is in this state, see"
-    " kvdbctl recover"
+    "replace the member (kvdbctl member replace ID); if a majority is in this state,"
+    " see kvdbctl recover"
 )
 
 

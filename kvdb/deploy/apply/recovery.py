@@ -136,7 +136,7 @@ class Recovery(Refounding):
             if self._members.is_healthy(target.host):
                 raise DeployError(
                     f"the member on {target.host} reaches a majority, so no recovery is"
-                    ' needed: replace a lost machine with "member replace"'
+                    ' needed: replace a lost machine with "member replace ID"'
                 )
         hosts = [one.host for one in admin.record.machines]
         if unknown := sorted(self._lost.difference(hosts)):

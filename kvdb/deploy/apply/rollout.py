@@ -269,7 +269,7 @@ class Rollout:
                 self.targets.remove(target)
                 problems.append(str(error).rstrip("."))
                 if isinstance(error, NoContact):
-                    advice = '. If a machine is lost, see "member replace"'
+                    advice = '. If a machine is lost, run "member replace ID"'
             else:
                 target.is_ours = not target.is_new or (
                     bool(target.marker) and own in target.survey["trusted"]

@@ -268,14 +268,14 @@ class HealthMonitor(PumpObserver):
                 f"{self._missing_file} was deleted or moved, so this member no longer"
                 " takes part in the cluster.  If it is the only member, save its data"
                 " before you stop it (GET /_/snapshot?consistency=stale), and restore"
-                " that backup.  Otherwise replace it (kvdbctl member replace)",
+                " that backup.  Otherwise replace it (kvdbctl member replace ID)",
             )
         if peers := self.refused_by():
             yield (
                 Condition.REFUSED,
                 f"member {peers[0]} knows this member by an earlier data directory, so"
                 " this member serves no clients and takes no part in the cluster.  If"
-                " it has lost its data, replace it (kvdbctl member replace), or restore"
-                " a backup if most members have.  Otherwise check to which address the"
-                f" peer URL of member {peers[0]} resolves",
+                " it has lost its data, replace it (kvdbctl member replace ID), or"
+                " restore a backup if most members have.  Otherwise check to which"
+                f" address the peer URL of member {peers[0]} resolves",
             )

@@ -297,7 +297,8 @@ class Reports:
         else:
             self._raise_alarm(
                 f"the data of member {_names(others)} has diverged from the majority"
-                f" at index {index}, and it stops: replace it (kvdbctl member replace)",
+                f" at index {index}, and it stops: replace it"
+                " (kvdbctl member replace ID)",
                 others,
             )
 

@@ -16,8 +16,8 @@ MAX_FINDINGS: Final = 100
 
 REPLACE: Final = (
     "check the disk; if the other members are healthy, replace this one"
-    " (kvdbctl member replace); otherwise restore a backup, or rescue what can be read"
-    " (kvdbctl recover)"
+    " (kvdbctl member replace ID); otherwise restore a backup, or rescue what can be"
+    " read (kvdbctl recover)"
 )
 
 LATER: Final = "a later release wrote it: start that release"

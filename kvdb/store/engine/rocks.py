@@ -509,13 +509,13 @@ def _engine_error(path: str, error: Exception) -> Exception:
         return EngineError(
             f"RocksDB in {path} cannot go on ({text}).  Start this member again: the"
             " error may have passed.  If it persists, check the disk.  Only if the disk"
-            " has failed, replace this member (kvdbctl member replace), or in a"
+            " has failed, replace this member (kvdbctl member replace ID), or in a"
             " cluster of one restore a backup, or rescue what can be read (kvdbctl"
             " recover)"
         )
     return EngineError(
         f"RocksDB in {path} cannot go on ({text}).  Check the disk.  If the other"
-        " members are healthy, replace this one (kvdbctl member replace); otherwise"
+        " members are healthy, replace this one (kvdbctl member replace ID); otherwise"
         " restore a backup, or rescue what can be read (kvdbctl recover)"
     )
 
