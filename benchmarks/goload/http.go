@@ -42,7 +42,7 @@ func dialHTTP(s *settings, v *values) (caller, error) {
 		return nil, err
 	}
 	c := &httpCaller{values: v}
-	c.headers = fmt.Sprintf("Accept-Encoding: gzip\r\nUser-Agent: %s\r\n", s.userAgent)
+	c.headers = fmt.Sprintf("Accept-Encoding: identity\r\nUser-Agent: %s\r\n", s.userAgent)
 	if s.user != "" {
 		c.headers += fmt.Sprintf("Authorization: Bearer %s.%s\r\n", s.user, s.password)
 	}
