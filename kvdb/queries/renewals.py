@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Final, Protocol
 
 from attrs import define, field
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from kvdb.database import Database, Unavailable
@@ -26,9 +26,8 @@ RENEWED_TOGETHER: Final = 256
 
 RENEW_SECONDS: Final = 0.002
 """
-The most seconds for which renewals are gathered into one command while earlier renewals
-are in flight.  With none in flight, they are gathered for one iteration of the event
-loop.
+Seconds for which renewals are gathered into one command while earlier renewals are in
+flight.  With none in flight, they are gathered for one iteration of the event loop.
 """
 
 MAX_WAITING_RENEWALS: Final = 65_536
@@ -58,7 +57,6 @@ class Renewals:
     _clock: IReactorTime
     _gathered: list[tuple[int, Renewer]] = field(factory=list)
     _waiting: int = 0
-    _timer: IDelayedCall | None = None
 
     def pool_use(self) -> PoolUse:
         """Return the number of waiting renewals, and its limit."""
@@ -76,13 +74,12 @@ class Renewals:
                 limit=Limit.WAITING_RENEWALS,
             )
         if not self._gathered:
-            delay = RENEW_SECONDS if self._waiting else 0
-            self._timer = self._clock.callLater(delay, self._propose)
+            self._clock.callLater(RENEW_SECONDS if self._waiting else 0, self._propose)
         self._waiting += 1
         self._gathered.append((lease_id, renewer))
 
     def _propose(self) -> None:
-        gathered, self._gathered, self._timer = self._gathered, [], None
+        gathered, self._gathered = self._gathered, []
         is_known = self._database.store.known_version >= COMMAND_VERSIONS[RenewLeases]
         step = RENEWED_TOGETHER if is_known else 1
         for start in range(0, len(gathered), step):
@@ -95,8 +92,6 @@ class Renewals:
         self, outcome: Outcome | Failure, some: Sequence[tuple[int, Renewer]]
     ) -> None:
         self._waiting -= len(some)
-        if self._timer is not None and self._waiting == len(self._gathered):
-            self._timer.reset(0)  # nothing is in flight, so waiting would only idle
         if isinstance(outcome, Failure):
             for _, renewer in some:
                 renewer.failed(outcome)

@@ -1,7 +1,6 @@
 """Renewals that share a command: their limit, and the result for each lease."""
 
 import pytest
-from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from kvdb.database import NoLeader, Unavailable
@@ -67,19 +66,6 @@ def test_failed_renewals_do_not_count_against_the_limit(client):
     assert client.renew(1, 2, 1) == [NoLeader] * 3
     client.database.failure = None
     assert client.renew(1, 2, 1) == [(1, 10), (2, 20), (1, 10)]
-
-
-def test_renewals_wait_only_while_earlier_ones_are_in_flight(client, monkeypatch):
-    write, earlier = LocalDatabase.write, Deferred()
-    monkeypatch.setattr(LocalDatabase, "write", lambda *_: earlier)
-    assert client.renew(1) == []
-    monkeypatch.setattr(LocalDatabase, "write", write)
-    client.renewals.renew(2, client)
-    client.clock.advance(0)
-    assert client.results == []
-    earlier.errback(NoLeader("there is no leader"))
-    client.clock.advance(0)
-    assert client.results == [NoLeader, (2, 20)]
 
 
 def test_a_lease_that_is_ending_is_not_renewed(client, monkeypatch):
