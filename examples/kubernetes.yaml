@@ -95,7 +95,7 @@ spec:
             matchLabels: {app: kvdb}
       containers:
         - name: kvdb
-          image: kvdb:0.4.0
+          image: kvdb:0.5.0
           args: ["--config", "/etc/kvdb/$(POD_NAME).toml"]
           env:
             - name: POD_NAME
