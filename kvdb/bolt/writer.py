@@ -18,6 +18,7 @@ step of either pass is as short as the steps of the buckets' sources.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from itertools import pairwise
 from typing import Final, TypeAlias
 
 from attrs import define, frozen
@@ -171,8 +172,11 @@ class BoltWriter:
                 yield b""
         while len(level) > 1:
             below, level = level, []
-            for start in range(0, len(below), BRANCH_CHILDREN):
-                children = below[start : start + BRANCH_CHILDREN]
+            # Evenly, because bbolt panics at a deletion below a branch with one child.
+            count = -(-len(below) // BRANCH_CHILDREN)
+            ends = [len(below) * at // count for at in range(count + 1)]
+            for start, end in pairwise(ends):
+                children = below[start:end]
                 level.append((children[0][0], self._next_page))
                 yield self._place(branch_page(self._next_page, children))
         return BUCKET.pack(level[0][1], 0) if level else _EMPTY_BUCKET

@@ -51,6 +51,20 @@ def test_several_levels(count: int) -> None:
     assert dict(reader.pairs(b"b")) == {b"k": b"v"}
 
 
+@pytest.mark.parametrize("leaves", [2, 3, 4, 5, 7, 10, 13, 28])
+def test_no_branch_has_only_one_child(
+    leaves: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """etcd panics when its compaction deletes a record below such a branch."""
+    monkeypatch.setattr("kvdb.bolt.writer.BRANCH_CHILDREN", 3)
+    pairs = numbered(leaves, LEAF_BYTES)
+    data = written({b"a": pairs})
+    assert dict(BoltReader.open(BytesIO(data)).pairs(b"a")) == pairs
+    pages = range(0, len(data), PAGE_BYTES)
+    headers = [PAGE_HEADER.unpack_from(data, place) for place in pages]
+    assert min(count for _, kind, count, _ in headers if kind == Kind.BRANCH) > 1
+
+
 def damaged(data: bytes) -> Iterator[bytes]:
     yield b""
     yield data[: PAGE_BYTES // 2] + bytes(len(data))  # no valid meta page
