@@ -43,8 +43,10 @@ _DIGITS: Final = frozenset(b"0123456789")
 _MOST_DIGITS: Final = 20
 _REASONS: Final = {int(reason): reason for reason in Reason}
 _MEMBER: Final = struct.Struct(">QQ")
-# Precedes the texts in the record of a replica.  UTF-8 never contains this byte.
-_REPLICA: Final = b"\xff"
+# Precedes the texts in the record of a replica; no peer URL begins like it.  It must be
+# UTF-8, or `kvdbctl` 0.4.0 takes a backup for damaged before it has checked the format.
+_REPLICA: Final = b"replica "
+_FORMER_REPLICA: Final = b"\xff"  # written by some commits before release 0.5.0
 _CONF_STATE: Final = struct.Struct(">BHHHH")
 
 
@@ -168,9 +170,10 @@ def decode_member(data: bytes) -> Member:
     it is a replica from its engine record.
     """
     node, instance = _MEMBER.unpack_from(data)
-    is_replica = data.startswith(_REPLICA, _MEMBER.size)
-    url, *texts = data[_MEMBER.size :].removeprefix(_REPLICA).decode().split("\0")
-    member = Member(node, url, instance, replica=is_replica)
+    rest = data[_MEMBER.size :]
+    unmarked = rest.removeprefix(_FORMER_REPLICA).removeprefix(_REPLICA)
+    url, *texts = unmarked.decode().split("\0")
+    member = Member(node, url, instance, replica=unmarked != rest)
     if not texts:  # it has not started since it was added
         return member
     return evolve(member, name=texts[0], client_urls=tuple(texts[1:]))

@@ -241,7 +241,22 @@ class AtRestTests(SynchronousTestCase):
         | st.builds(Member, U64, TEXTS, U64)
     )
     def test_members(self, member: Member) -> None:
+        assume(not member.url.startswith("replica "))
         self.assertEqual(decode_member(encode_member(member)), member)
+
+    def test_a_replica_is_text_for_earlier_releases(self) -> None:
+        """
+        Release 0.4.0 decodes the members of a backup as UTF-8 before it checks the
+        store's format, and discards the backup as damaged if that fails.
+        """
+        replica = Member(2, "http://h:1", 9, name="b", replica=True)
+        data = encode_member(replica)
+        self.assertEqual(data[16:].decode(), "replica http://h:1\0b")
+        self.assertEqual(decode_member(data), replica)
+
+    def test_the_former_mark_of_a_replica_is_read(self) -> None:
+        data = struct.pack(">QQ", 2, 9) + b"\xffhttp://h:1"
+        self.assertEqual(decode_member(data), Member(2, "http://h:1", 9, replica=True))
 
     @EXAMPLES
     @given(st.builds(ConfState, IDS, IDS, IDS, IDS, st.booleans()))
