@@ -29,8 +29,12 @@ from kvdb.store.commands import Outcome
 from kvdb.store.engine.base import Pair
 from kvdb.store.transaction import Compare, DeleteKeys, Relation, Target, Transaction
 
-RUNS_IN_PART: Final = 32
-"""The number of runs into which a full part is divided, if it has no newer keys."""
+RUNS_IN_PART: Final = 8
+"""
+The number of runs into which a full part is divided, if it has no newer keys.  The runs
+of a large part are long enough for the engine to delete each with one marker
+(`kvdb.store.applying.removal`).
+"""
 
 MAX_RUNS: Final = 128
 """The most runs in one part.  Each newer key between the old ones ends a run."""

@@ -90,6 +90,28 @@ def test_an_error_tells_whether_keys_were_deleted(
     assert not list(database.store.range(ALL_KEYS, 1))
 
 
+def test_a_deletion_does_not_read_again_where_it_has_deleted(monkeypatch) -> None:
+    # A scan that begins there steps over a tombstone for each key deleted so far.
+    limit_deletions(monkeypatch.setattr, 1000, 300)
+    database = Failing()
+    for number in range(3000):
+        database.write(Put(b"%04d" % number, b""))
+    while database.store.count_keys() is None:
+        database.store.continue_count()
+    engine = type(database.store.engine)
+    scan, passed = engine.scan, []
+
+    def count_passed(self, low, high):
+        found = next(scan(self, low, high), None)
+        if found is not None and low.startswith(b"k"):
+            passed.append(int(found[0][1:]) - int(low[1:5] or 0))
+        return scan(self, low, high)
+
+    monkeypatch.setattr(engine, "scan", count_passed)
+    assert delete_all(database).deleted == 3000
+    assert max(passed) <= 1
+
+
 def test_parts_leave_half_of_the_time_to_other_requests(database: Failing) -> None:
     clock = Clock()
     deletion = delete_range(database, ALL_KEYS, Turns(clock))
