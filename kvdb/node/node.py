@@ -257,7 +257,10 @@ class Node(PumpObserver):
                 self.backup_progress,
                 lambda: self.capabilities.has(HISTORIES_VERSION),
             )
-        self.priorities = Priorities(self.pump, self.reports, network.send_reports)
+        self.working_time = WorkingTime(self.clock, self.settings.election_timeout)
+        self.priorities = Priorities(
+            self.pump, self.reports, network.send_reports, self.working_time
+        )
         self.leadership = Leadership(
             self.pump,
             self.reports,
@@ -291,7 +294,6 @@ class Node(PumpObserver):
             self._start_working_time,
             refused_by=self.admission.refused_by,
         )
-        self.working_time = WorkingTime(self.clock, self.settings.election_timeout)
         self.lease_expiry = LeaseExpiry(
             store, self.clock, self.pump.write, time=self.working_time
         )

@@ -12,6 +12,8 @@ Rules:
   time survives the change of leader that the setback causes;
 * only transfers depend on priorities.  Elections and votes never do, so a priority
   keeps no member from leading;
+* a leader does not yield while it extends leases after an outage, because a member that
+  has started since knows nothing of the outage, and would end them;
 * without priorities, this module keeps no state and adds nothing to the reports.
 """
 
@@ -25,6 +27,7 @@ from attrs import define, field
 from twisted.logger import Logger
 
 from kvdb.node.health.reports import Reports
+from kvdb.node.leases.working_time import WorkingTime
 from kvdb.node.pump import Pump
 from kvdb.peer.report import MemberReport
 from kvdb.raft.messages import NO_NODE
@@ -51,7 +54,8 @@ SAME_SETBACK_SECONDS: Final = 2.0
 leader that stops first hands over and then disconnects, which is one setback."""
 
 HOLD_SECONDS: Final = 300.0
-"""The seconds for which a leader that an operator has chosen ignores priorities."""
+"""The seconds for which a leader that an operator has chosen ignores priorities, and
+the most for which a leader does so after an outage."""
 
 ANNOUNCE_SECONDS: Final = 3.0
 """The seconds for which the member that served an operator's transfer says so in its
@@ -89,6 +93,7 @@ class Priorities:
     pump: Pump
     reports: Reports
     send_reports: Callable[[], None]
+    working_time: WorkingTime
     _standings: dict[int, _Standing] = field(factory=dict)
     _leader: int = NO_NODE
     _leader_since: float = 0.0
@@ -124,8 +129,17 @@ class Priorities:
             term == pump.term and now < until
         ):
             return set()
+        if self._extends_leases():
+            return set()
         own = pump.settings.leader_priority
         return {node for node in self._standings if self.earned(node) > own}
+
+    def _extends_leases(self) -> bool:
+        """Whether the clients of leases may still be reconnecting after an outage."""
+        if not self.pump.store.leases.by_id:
+            return False
+        until = self.working_time.reconnect_until(HOLD_SECONDS)
+        return until is not None and self.working_time.seconds() < until
 
     def received(self, sender: int, report: MemberReport) -> None:
         """Note the report of the member `sender`, which `reports` already has."""

@@ -10,7 +10,7 @@ from attrs import evolve
 from kvdb.health import Condition, to_bits
 from kvdb.node.elections import priorities
 from kvdb.node.elections.priorities import WAIT_SECONDS
-from kvdb.store.commands import Put
+from kvdb.store.commands import GrantLease, Put
 from tests.node.cluster import Cluster
 
 pytestmark = pytest.mark.slow
@@ -176,6 +176,21 @@ def test_a_requested_transfer_is_held(monkeypatch, via: int) -> None:
         cluster.machines[via].start()
     assert cluster.is_calm_for(29)
     assert cluster.wait_for(3) < 6
+
+
+def test_a_priority_does_not_cut_short_the_time_to_renew_after_an_outage() -> None:
+    cluster = Sites(2, 1, 1)
+    cluster.result(cluster.leader().write(GrantLease(7, 30)))
+    cluster.seconds_until(lambda: False, 20)
+    for machine in cluster.machines.values():
+        machine.crash()
+    cluster.machines[2].start()
+    cluster.machines[3].start()
+    leases = cluster.leader().store.leases
+    cluster.seconds_until(lambda: False, 1)
+    cluster.machines[1].start()  # it finds a leader, and so knows of no outage
+    assert 29 <= cluster.seconds_until(lambda: 7 not in leases.by_id, 60) < 32
+    assert cluster.wait_for(1) < 2
 
 
 def test_a_stopping_leader_chooses_by_priority_before_distance() -> None:
