@@ -298,6 +298,15 @@ def test_the_same_for_calls_that_wait(member, name):
     assert is_denied(lost) and kept.error is None
 
 
+def test_an_observer_outlasts_its_token_as_a_watch_does(member):
+    member.guard.token_ttl = 60
+    observed = call(member, "reader", "Observe", {"name": b"/x"})
+    member.guard.time_of_day = lambda: 61.0
+    call(member, "root", "Campaign", {"name": b"/x", "value": b"ann"})
+    assert observed.error is None
+    assert [one.kv.value for one in observed.sent] == [b"ann"]
+
+
 @pytest.mark.parametrize("kind", [AccountChange.DELETE_USER, AccountChange.SET_SECRET])
 def test_watches_end_with_their_credentials(member, kind):
     lost, kept = watch(member, "both", b"/x"), watch(member, "reader", b"/x")

@@ -201,7 +201,9 @@ class Observer:
             self._must_read_again = True
             return
         self._is_reading_leader, self._must_read_again = True, False
-        found = self._queue.oldest(self._caller)
+        # The watch ends the call when its permission is revoked.  A check of the caller
+        # would also end it when its token expires, which a watch outlasts.
+        found = self._queue.oldest()
         found.addCallback(self._send_if_changed).addErrback(self._fail)
 
     def _send_if_changed(self, found: Any) -> None:

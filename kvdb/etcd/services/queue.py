@@ -230,15 +230,17 @@ class Queue:
         return turn.addCallback(lambda _: self._first(True, most_create))
 
     @inlineCallbacks
-    def oldest(self, caller: Caller) -> Steps[Found | None]:
+    def oldest(self, caller: Caller | None = None) -> Steps[Found | None]:
         """
         Find the key and record of the contender that holds the lock or leads.
 
+        @param caller: None if a watch on the queue enforces the client's permission.
         @raise EtcdError: `caller` may not read the queue.
         """
         backend = self.backend
         backend.database.store.admit_range()
-        yield backend.wait(backend.turns.turn(), caller, [reads(self.keys)])
+        turn = backend.turns.turn()
+        yield turn if caller is None else backend.wait(turn, caller, [reads(self.keys)])
         found: Found | None = yield self._first(descending=False)
         return found
 
