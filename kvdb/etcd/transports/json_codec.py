@@ -263,7 +263,8 @@ def _bool_text(value: bool) -> bytes:
 
 def _enum_of(enum: EnumDescriptor, value: object) -> int:
     if isinstance(value, str):
-        found = enum.values_by_name.get(value)
+        # protobuf's lookup fails with an internal error for a lone surrogate.
+        found = enum.values_by_name.get(value) if value.isascii() else None
         if found is None:
             names = ", ".join(one.name for one in enum.values)
             raise ValueError(f"must be one of {names}, not {value[:40]!r}")

@@ -98,6 +98,7 @@ def test_other_spellings() -> None:
         ({"range_end": None, "rangeEnd": ""}, "they are the same field"),
         ({"sort_order": "descend"}, "sort_order: must be one of NONE, ASCEND, DESCEND"),
         ({"sort_target": "unknown"}, "sort_target: must be one of KEY"),
+        ({"sort_target": "\ud800"}, "sort_target: must be one of KEY"),
         ([], "must be a JSON object"),
     ],
 )
