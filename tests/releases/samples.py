@@ -10,14 +10,16 @@ Later samples have more:
     continuous/     from 0.3.0 on: the member's continuous backup
     kvdb-cluster/   from the last state of 0.3.0 on: what `kvdbctl init` has written
     backup.age      from 0.4.0 on: an encrypted backup, with its key in `identity`
+    encrypted/      from 0.5.0 on: a continuous backup of one write, for that key
+
+From 0.5.0 on, `kvdb-cluster/` also has what `apply` and an interrupted recovery leave.
 
 Rule: a sample is never made again.  What a release can store in addition gets a write
 and a read here, before its sample is made.
 """
 
 import json
-import os
-import subprocess
+import re
 import sys
 import tarfile
 import time
@@ -31,6 +33,8 @@ from tests.support.releases import (
     RELEASES,
     WITH_CONTINUOUS_BACKUP,
     code_of,
+    kvdbctl_of,
+    python_of,
     released_since,
 )
 
@@ -39,8 +43,32 @@ WITH_ADMINISTRATOR = released_since("7054c41")
 WITH_ENCRYPTION = released_since("4ad2a2c")
 HOSTS = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
 LEARNER = 9
+REPLICAS = [7, 8]
 NOWHERE = "http://127.0.0.1:1"
 RETRY = {"Idempotency-Key": "retried"}
+LARGE_REVISION_KEYS = 2048
+"""Enough for the events of their deletion to be stored in parts."""
+KEPT_ABANDONED_LEASES = 2
+
+# `apply` needs machines, so its functions that write these files are called directly.
+LEAVE_FILES_OF_APPLY = """
+from datetime import UTC, datetime
+from pathlib import Path
+from types import SimpleNamespace
+
+from kvdb.deploy import versions
+from kvdb.deploy.administrator import open_administrator
+from kvdb.deploy.apply.refounding import Refounding
+
+versions._author = lambda: "ann@laptop"
+with open_administrator(Path("kvdb-cluster/admin"), datetime.now(UTC)) as admin:
+    versions.record_version(admin, [], False)
+    others = [machine.peer_url for machine in admin.record.machines]
+    admin.add_machine(4, "https://127.0.0.5:12379", others, is_replica=True)
+    versions.record_version(admin, [], True)
+    run = SimpleNamespace(_admin=admin)
+    Refounding._note_unfinished(run, "--recover", host="127.0.0.2", cluster_id="1f")
+"""
 
 
 def text(data):
@@ -83,6 +111,8 @@ def writes(protocol, part):
     yield (f"DELETE /_/leases/{part + 2}",)
     both = [{"put": f"{name}/a", "value": "1"}, {"put": f"{name}/b", "value": "2"}]
     yield "POST /_/txn", {"then": both}, {"Idempotency-Key": f"both {part}"}
+    if protocol >= 8:
+        yield from writes_of_format_5(part)
     user = "root" if part == 1 else "ann"
     right = {"permType": "READ", "key": text(b"/1/"), "range_end": text(b"/10")}
     yield "POST /v3/auth/role/add", {"name": user}
@@ -95,6 +125,23 @@ def writes(protocol, part):
         yield "POST /_/compact", {"revision": 102 if protocol >= 5 else 3}
     else:
         yield "POST /v3/maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE"}
+
+
+def large_revision_keys(part):
+    return [f"/many{part}/{number:04}" for number in range(LARGE_REVISION_KEYS)]
+
+
+def writes_of_format_5(part):
+    """A revision in parts, the leases of puts with a TTL, and a replica."""
+    puts = [{"put": key, "value": ""} for key in large_revision_keys(part)]
+    for first in range(0, len(puts), 128):
+        yield "POST /_/txn", {"then": puts[first : first + 128]}
+    yield (f"DELETE /_/kv?prefix=/many{part}/",)
+    # One lease is forgotten, two are abandoned, and the last has the key.
+    for _ in range(KEPT_ABANDONED_LEASES + 2):
+        yield f"PUT /_/key/ttl{part}?ttl={10**8}", "v"
+    if part == 1:
+        yield "POST /_/members?learner=true", {"id": REPLICAS[0], "url": f"{NOWHERE}0"}
 
 
 def reads_of_the_data(protocol):
@@ -147,14 +194,42 @@ def wait_until_shipped(node):
     until(is_shipped, "the continuous backup is complete")
 
 
-def kvdbctl_of(code, directory, line):
-    """Run the `kvdbctl` of the release in `code`."""
-    subprocess.run(
-        [sys.executable, "-m", "kvdb.cli", *line.split()],
-        cwd=directory,
-        env={**os.environ, "PYTHONPATH": str(code)},
-        check=True,
+def keep_few_abandoned_leases(code):
+    """
+    Lower the limit beyond which the release in `code` forgets leases.  It is no part of
+    a format, and 20,000 random ids would make the sample many times larger.
+    """
+    path = code / "kvdb/store/leases.py"
+    pattern = r"(?m)^(MAX_ABANDONED_LEASES: Final =) .*"
+    source, count = re.subn(pattern, rf"\1 {KEPT_ABANDONED_LEASES}", path.read_text())
+    assert count == 1
+    path.write_text(source)
+
+
+def wait_until_forgotten(node, part):
+    """Wait until the leader has ended the abandoned leases beyond its limit."""
+    # Each part leaves one granted lease, and one of a put with a TTL.
+    left = 2 * part + KEPT_ABANDONED_LEASES
+    until(
+        lambda: len(send(node.url, "GET /_/leases").json()["leases"]) == left,
+        "leases are forgotten",
     )
+
+
+def make_encrypted_backup(code, directory, key):
+    """Write `encrypted/`.  The long values of `writes` would not compress in it."""
+    backup = ["--backup-url", str(directory / "encrypted"), "--backup-recipient", key]
+    cluster = LocalCluster(directory, ["--data-dir", "other", *backup])
+    cluster.prepare(1)
+    node = cluster.nodes[1]
+    node.tree = code
+    try:
+        cluster.start()
+        wait_until_shipped(node)  # so that the write is in a segment
+        assert node.put("secret", b"v").status == 204
+        wait_until_shipped(node)
+    finally:
+        cluster.end()
 
 
 def make_administrator(commit, code, directory):
@@ -170,8 +245,12 @@ def make_administrator(commit, code, directory):
     else:
         path = directory / "kvdb-cluster/admin/cluster.toml"
         record = path.read_text().replace("\n[options]\n", f"\n[options]\n{option}")
+        if RELEASES[commit] >= 8:  # for the last machine
+            record += "[machines.options]\nleader-priority = 2\n"
         path.write_text(f'certificate-names = ["kvdb.example"]\n{record}')
         kvdbctl_of(code, directory, f"{admin} apply --write-only")
+    if RELEASES[commit] >= 8:
+        python_of(code, directory, "-c", LEAVE_FILES_OF_APPLY)
 
 
 def make(commit, directory):
@@ -183,6 +262,11 @@ def make(commit, directory):
     if commit in WITH_CONTINUOUS_BACKUP:
         names.append("continuous")
         options += ["--backup-url", str(directory / "continuous")]
+    key = new_key(directory / "identity").public
+    if protocol >= 8:
+        names.append("encrypted")
+        make_encrypted_backup(code, directory, key)
+        keep_few_abandoned_leases(code)
     cluster = LocalCluster(directory, options)
     cluster.prepare(1)
     node = cluster.nodes[1]
@@ -193,11 +277,16 @@ def make(commit, directory):
             for request in writes(protocol, part):
                 response = send(node.url, *request)
                 assert response.status < 300, (request[0], response)
+            if protocol >= 8:
+                wait_until_forgotten(node, part)
             if commit in WITH_CONTINUOUS_BACKUP:
                 wait_until_shipped(node)
             if part == 1:
                 node.stop()
         assert send(node.url, f"POST /{LEARNER}", NOWHERE).status == 204
+        if protocol >= 8:  # a replica that is in the log alone
+            replica = {"id": REPLICAS[1], "url": f"{NOWHERE}1"}
+            assert send(node.url, "POST /_/members?learner=true", replica).status == 201
         newest = send(node.url, "GET /_/status").json()["revision"]
         asked = {
             "data": reads_of_the_data(protocol),
@@ -212,7 +301,6 @@ def make(commit, directory):
             names += ["backup.age", "identity"]
             (directory / "password").write_text("root")
             login = f"--endpoints {node.url} --user root --password-file password"
-            key = new_key(directory / "identity").public
             line = f"{login} snapshot save backup.age --recipient {key}"
             kvdbctl_of(code, directory, line)
     finally:

@@ -3,24 +3,36 @@
 import json
 import subprocess
 import tomllib
+from datetime import UTC, datetime
+from itertools import islice
 
 import pytest
 
 from kvdb.backup.encryption import IDENTITY_VARIABLE
+from kvdb.backup.recipients import read_recipients, recipients_digest
+from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.cli.commands import tree
+from kvdb.client.sync import Client
+from kvdb.deploy.administrator import open_administrator
+from kvdb.deploy.apply.refusals import check_finished
+from kvdb.deploy.errors import DeployError
+from kvdb.deploy.versions import listed_versions
 from kvdb.offline.directory import read_log, read_store
 from kvdb.store.releases import NEWEST_STORED_VERSION
 from tests.releases.samples import (
     HOSTS,
+    KEPT_ABANDONED_LEASES,
     LEARNER,
+    REPLICAS,
     SAMPLES,
     WITH_ADMINISTRATOR,
     WITH_ENCRYPTION,
+    large_revision_keys,
     read,
     send,
 )
 from tests.support.kvdbctl import KVDBCTL
-from tests.support.processes import LocalCluster, until
+from tests.support.processes import PATIENCE, LocalCluster, until
 from tests.support.releases import RELEASES, WITH_CONTINUOUS_BACKUP
 
 pytestmark = pytest.mark.slow
@@ -60,11 +72,33 @@ def check_reads(node, *kinds):
             assert contains(found, recorded), (request, found, recorded)
 
 
+def check_large_revisions(node):
+    """A watch gets every key of each large deletion, at one revision."""
+    with Client([node.url], user="root", password="root", timeout=PATIENCE) as client:
+        for part in (1, 2):
+            keys = [key.encode() for key in large_revision_keys(part)]
+            with client.watch(prefix=f"/many{part}/", since=102) as watch:
+                deletions = list(islice(watch, len(keys), 2 * len(keys)))
+            assert [event.key for event in deletions] == keys
+            assert len({event.revision for event in deletions}) == 1
+
+
+def check_format_5(store):
+    """The marks of replicas and of leases, which no restart may lose."""
+    assert sorted(n for n, one in store.members.items() if one.replica) == REPLICAS
+    assert len(store.leases.abandoned) == KEPT_ABANDONED_LEASES
+    for key in (b"ttl1", b"ttl2"):
+        assert store.leases.by_id[store.get(key).lease].is_unclaimed
+
+
 @pytest.mark.parametrize("commit", RELEASES)
 def test_the_directory(cluster, commit):
     node = cluster.nodes[1]
     kvdbctl("fsck data")
     urls = f"1={node.peer_url},{LEARNER}=http://127.0.0.1:1"
+    has_format_5 = RELEASES[commit] >= 8
+    if has_format_5:
+        urls += "".join(f",{n}=http://127.0.0.1:1{i}" for i, n in enumerate(REPLICAS))
     kvdbctl(f"readdress --data-dir data --cluster {urls}")  # to a port that is free
     cluster.start()
     check_reads(node, "data", "cluster")
@@ -75,6 +109,8 @@ def test_the_directory(cluster, commit):
     node.kill()
     cluster.start()
     check_reads(node, "data", "cluster")
+    if has_format_5:
+        check_large_revisions(node)
     node.stop()
     kvdbctl("fsck data")
     with read_log("data") as log, read_store("data") as store:
@@ -82,32 +118,57 @@ def test_the_directory(cluster, commit):
             False,
             NEWEST_STORED_VERSION,
         )
+        if has_format_5:
+            check_format_5(store)
+
+
+def check_recipients(directory):
+    """A leader with the same key sees no change, and so needs no new full backup."""
+    key = (directory / "identity").read_text().splitlines()[0].split()[-1]
+    [path] = directory.glob("encrypted/**/recipients")
+    record = read_recipients(DirectoryStorage(path.parent))
+    assert record.digest == recipients_digest([key])
 
 
 @pytest.mark.parametrize(
     ("commit", "source"),
     [(commit, "backup") for commit in RELEASES]
     + [(commit, "continuous") for commit in WITH_CONTINUOUS_BACKUP]
-    + [(commit, "backup.age") for commit in WITH_ENCRYPTION],
+    + [(commit, "backup.age") for commit in WITH_ENCRYPTION]
+    + [(commit, "encrypted") for commit in RELEASES if RELEASES[commit] >= 8],
 )
 def test_the_backup(cluster, source, monkeypatch):
-    if source == "backup.age":
+    if source in ("backup.age", "encrypted"):
         monkeypatch.setenv(IDENTITY_VARIABLE, "identity")
     node = cluster.nodes[1]
     (node.directory / "data").rename("lost")
-    if source == "continuous":
-        source = (node.directory / source).as_uri()
-    kvdbctl(f"snapshot verify {source}")
-    kvdbctl(
-        f"snapshot restore {source} --data-dir data --id 1 --cluster {node.peer_url}"
-    )
+    path = node.directory / source
+    name = path.as_uri() if path.is_dir() else source
+    kvdbctl(f"snapshot verify {name}")
+    kvdbctl(f"snapshot restore {name} --data-dir data --id 1 --cluster {node.peer_url}")
     kvdbctl("fsck data")
     cluster.start()
-    check_reads(node, "data")
+    if source == "encrypted":
+        assert node.get("secret") == b"v"
+        check_recipients(node.directory)
+    else:
+        check_reads(node, "data")
+
+
+def check_record_format_2(place):
+    """A replica, a priority, the applied versions and an interrupted recovery."""
+    with open_administrator(place / "admin", datetime.now(UTC)) as admin:
+        assert [one.replica for one in admin.record.machines] == [False] * 3 + [True]
+        versions = [(one.number, one.has_served) for one in listed_versions(admin)]
+        assert versions == [(1, False), (2, True)]
+        with pytest.raises(DeployError, match='"apply --recover" was interrupted'):
+            check_finished(admin)
+    options = tomllib.loads((place / f"kvdb-{HOSTS[-1]}/kvdb.toml").read_text())
+    assert options["leader-priority"] == 2
 
 
 @pytest.mark.parametrize("commit", WITH_ADMINISTRATOR)
-def test_the_administrators_directory(cluster):
+def test_the_administrators_directory(cluster, commit):
     """Its CA and its options survive when all else is written again."""
     place = cluster.directory / "kvdb-cluster"
     authority = (place / "admin/ca.crt").read_text()
@@ -121,3 +182,5 @@ def test_the_administrators_directory(cluster):
         options = tomllib.loads((place / f"kvdb-{host}/kvdb.toml").read_text())
         assert options["max-value-bytes"] == 3000
         assert (place / f"kvdb-{host}/ca.crt").read_text() == authority
+    if RELEASES[commit] >= 8:
+        check_record_format_2(place)

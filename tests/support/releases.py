@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -42,3 +43,18 @@ def code_of(commit: str, tree: Path) -> Path:
         pytest.skip(f"the history does not hold {commit}: {archive.stderr!r}")
     subprocess.run(["tar", "-x", "-C", str(tree)], input=archive.stdout, check=True)
     return tree
+
+
+def python_of(code: Path, directory: Path, *arguments: str) -> None:
+    """Run Python in `directory`, with the release in `code`."""
+    subprocess.run(
+        [sys.executable, *arguments],
+        cwd=directory,
+        env={**os.environ, "PYTHONPATH": str(code)},
+        check=True,
+    )
+
+
+def kvdbctl_of(code: Path, directory: Path, line: str) -> None:
+    """Run the `kvdbctl` of the release in `code`."""
+    python_of(code, directory, "-m", "kvdb.cli", *line.split())
