@@ -6,6 +6,9 @@ Each runs once without options, and once as in production: with TLS for clients 
 between members, and with a continuous backup on every member whose code has one.
 `make slow` takes the oldest state without options, and the newest that speaks an
 earlier protocol as in production.  `make release` takes all.
+
+A second test uses the features whose commands have changed since 0.4.0, beside members
+of that release and after the upgrade.
 """
 
 import itertools
@@ -21,13 +24,20 @@ import pytest
 from kvdb.client import TLS, ClientError, txn
 from kvdb.client.sync import Client
 from kvdb.offline.backups.backup_store import temporary_store
+from kvdb.offline.directory import read_store
 from kvdb.offline.sources import open_source
+from kvdb.store.history import MAX_WHOLE_EVENTS
 from kvdb.store.releases import HISTORIES_VERSION, MAX_VERSION, NEWEST_STORED_VERSION
 from tests.end_to_end.measures import first_index
 from tests.support.certificates import Authority
 from tests.support.kvdbctl import kvdbctl
 from tests.support.processes import PATIENCE, LocalCluster, until
-from tests.support.releases import RELEASES, WITH_CONTINUOUS_BACKUP, code_of
+from tests.support.releases import (
+    RELEASES,
+    WITH_CONTINUOUS_BACKUP,
+    code_of,
+    kvdbctl_of,
+)
 
 CASES = list(itertools.product(RELEASES, ["plain", "production"]))
 if "RELEASE" not in os.environ:
@@ -261,6 +271,11 @@ def check_changes(cluster: LocalCluster, first: int) -> None:
             assert node.ask("POST", f"/{number}", address, key).status == 204
             assert node.ask("POST", "/1", address, refused).status == 409
         assert node.ask("DELETE", f"/{number}").status == 204
+    check_hashes(cluster)
+
+
+def check_hashes(cluster: LocalCluster) -> None:
+    """Under load: the members compare their hashes, and find no difference."""
     # Enough for two windows of hashes, and the time to compare them.
     leader = cluster.leader()
     goal = leader.status()["applied_index"] + 600
@@ -279,5 +294,169 @@ def check_changes(cluster: LocalCluster, first: int) -> None:
     )
     for node in cluster.nodes.values():
         status = node.status()
-        assert [member["id"] for member in status["members"]] == [1, 2, 3]
+        assert [member["id"] for member in status["members"]] == list(cluster.nodes)
         assert status["alarms"] == []
+
+
+LARGE = MAX_WHOLE_EVENTS + 48
+"""Keys that 0.4.0 deletes in several revisions, and 0.5.0 in one that has parts."""
+
+
+def post(node, path, body):
+    response = node.ask("POST", path, json.dumps(body).encode())
+    assert response.status in (200, 201), response
+    return response.json()
+
+
+def listed(node, prefix):
+    """The keys with their values, revisions and leases."""
+    page = node.ask("GET", f"/_/kv?prefix={prefix}&limit=1000").json()
+    assert page["next"] is None
+    return page["keys"]
+
+
+def delete_many(node, lease=None):
+    """
+    Put many keys, and delete them as a range, or by ending their `lease`.  Return the
+    number of revisions that this took.
+    """
+    puts = [
+        {"put": f"/many/{n}", "value": "", "lease": lease or "0"} for n in range(LARGE)
+    ]
+    for first in range(0, LARGE, 128):
+        filled = post(node, "/_/txn", {"then": puts[first : first + 128]})["revision"]
+    target = f"/_/leases/{lease}" if lease else "/_/kv?prefix=/many/"
+    assert node.ask("DELETE", target).status in (200, 204)
+    left = node.ask("GET", "/_/kv?prefix=/many/").json()
+    assert left["keys"] == []
+    return left["revision"] - filled
+
+
+def new_lease(node):
+    return post(node, "/_/leases", {"ttl": 600})["id"]
+
+
+def put_with_ttl(node, prefix):
+    """Put two keys twice.  Each lasts as long as its second put says."""
+    leases = []
+    for key, ttl in (("kept", 1), ("kept", 600), ("gone", 600), ("gone", 1)):
+        response = node.ask("PUT", f"/_/kv{prefix}{key}?ttl={ttl}", b"v")
+        assert response.status == 204, response
+        leases.append(f"/_/leases/{response.headers['X-Kvdb-Lease']}")
+    until(
+        lambda: [node.ask("GET", one).status for one in leases] == [404, 200, 200, 404],
+        "the short leases expire",
+    )
+    assert [one["key"] for one in listed(node, prefix)] == [f"{prefix}kept"]
+
+
+def add_learner(cluster, node):
+    """Add a learner through `node` as etcdctl does, and return it without a start."""
+    learner = cluster.join(max(cluster.nodes) + 1)
+    body = {"peerURLs": [learner.peer_url], "isLearner": True}
+    post(node, "/v3/cluster/member/add", body)
+    return learner
+
+
+def member_of(node, other):
+    [member] = [one for one in node.status()["members"] if one["id"] == other.number]
+    return member
+
+
+def use_features_in_mixed_cluster(cluster, leader, learners_code):
+    """Through a member of each release, while `leader` leads and a learner is added."""
+    upgraded, earlier = cluster.nodes[2], cluster.nodes[3]
+    post(upgraded, "/_/leader", {"id": leader.number})
+    learner = add_learner(cluster, upgraded)
+    for node in (upgraded, earlier):
+        assert delete_many(node) > 1
+        put_with_ttl(node, f"/ttl/{leader.number}/{node.number}/")
+    assert delete_many(leader, new_lease(leader)) > 1
+    assert member_of(leader, learner)["role"] == "learner"
+    learners_code.start(learner)
+    learner.wait_ready()
+    until(lambda: member_of(leader, learner)["role"] == "follower", "it is promoted")
+
+
+def check_agreement(cluster):
+    """Without load: all members have the same keys, leases and history."""
+
+    def state(node):
+        keys = listed(node, "/")  # which also waits until it has applied every write
+        leases = [one["id"] for one in node.ask("GET", "/_/leases").json()["leases"]]
+        digest = post(node, "/v3/maintenance/hashkv", {})["hash"]
+        return keys, leases, digest, node.status()["alarms"]
+
+    first, *others = map(state, cluster.nodes.values())
+    assert others == [first] * len(others) and first[-1] == []
+
+
+def test_the_features_of_format_5_wait_for_the_last_member(tmp_path, tmp_path_factory):
+    tree = code_of("4ad2a2c", tmp_path_factory.mktemp("0.4.0"))
+    earlier, current = Code(tree, []), Code(None, [])
+    cluster = LocalCluster(tmp_path, ["--snapshot-count", "100"])
+    cluster.prepare(3)
+    nodes = cluster.nodes
+    try:
+        for node in nodes.values():
+            earlier.start(node)
+        for node in nodes.values():
+            node.wait_ready()
+        put_with_ttl(nodes[1], "/ttl/before/")
+        saved = listed(nodes[1], "/")
+        line = f"--endpoints {nodes[1].url} snapshot save before.backup"
+        kvdbctl_of(tree, tmp_path, line)
+
+        for number in (1, 2):
+            restart(nodes[number], current)
+        use_features_in_mixed_cluster(cluster, nodes[3], current)
+        use_features_in_mixed_cluster(cluster, nodes[1], earlier)
+        with under_load(cluster, None):
+            check_hashes(cluster)
+        check_agreement(cluster)
+
+        data = listed(nodes[1], "/")
+        for number in (1, 2, 4):
+            restart(nodes[number], earlier)
+        assert listed(nodes[1], "/") == data
+        put_with_ttl(nodes[1], "/ttl/back/")
+        check_agreement(cluster)
+
+        for node in nodes.values():
+            restart(node, current)
+        until(
+            lambda: all(
+                "all members are upgraded: what" in n.log for n in nodes.values()
+            ),
+            "the store has the new format",
+        )
+        replica = add_learner(cluster, nodes[1])
+        current.start(replica)
+        replica.wait_ready()
+        assert delete_many(replica) == delete_many(replica, new_lease(replica)) == 1
+        put_with_ttl(replica, "/ttl/after/")
+        check_agreement(cluster)
+        member = member_of(cluster.leader(), replica)
+        assert (member["role"], member["replica"]) == ("learner", True)
+        with pytest.raises(AssertionError, match="later release"):
+            restart(nodes[3], earlier)
+        with read_store(str(tmp_path / "data/kvdb-3")) as store:
+            assert len(store.leases.abandoned) == 1  # only the one since the upgrade
+    finally:
+        cluster.end()
+    assert restored_by(earlier, tmp_path / "before.backup") == saved
+
+
+def restored_by(code, backup):
+    """The keys of a new cluster that the release `code` restores from `backup`."""
+    cluster = LocalCluster(backup.parent, ["--data-dir", "restored"])
+    cluster.prepare(1)
+    node = cluster.nodes[1]
+    options = f"--data-dir restored --id 1 --cluster {node.peer_url}"
+    kvdbctl_of(code.tree, backup.parent, f"snapshot restore {backup.name} {options}")
+    try:
+        code.start(node)
+        node.wait_ready()
+        return listed(node, "/")
+    finally:
+        cluster.end()
