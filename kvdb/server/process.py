@@ -12,7 +12,10 @@ import gc
 import signal
 import sys
 import time
+from contextlib import suppress
 from typing import Any, Final
+
+from twisted.internet.error import ReactorNotRunning
 
 from kvdb.client.network.resolver import Resolver
 from kvdb.server.reactor import global_reactor
@@ -39,19 +42,31 @@ def set_up_process() -> Any:
     # Twisted's timers use the time of day by default, and would stop if the clock were
     # set back.
     reactor.seconds = time.monotonic
+    tolerate_second_stop(reactor)
     reactor.addSystemEventTrigger("before", "startup", _take_interrupts, reactor)
     reactor.addSystemEventTrigger("before", "shutdown", _ignore_signals)
     reactor.installNameResolver(Resolver(reactor.callFromThread))
     return reactor
 
 
-def _ignore_signals() -> None:
+def tolerate_second_stop(reactor: Any) -> None:
     """
-    Ignore SIGINT and SIGTERM while the member stops, which takes a bounded time.
+    Make `reactor.stop` do nothing if the reactor is stopping already.
 
-    A second signal is common, because a terminal and a process manager send one each,
-    and the reactor would log a traceback for it.
+    A terminal and a process manager send one signal each, and both may arrive within
+    one turn of the reactor, which would log a traceback for the second.
     """
+    stop = reactor.stop
+
+    def stop_if_running() -> None:
+        with suppress(ReactorNotRunning):
+            stop()
+
+    reactor.stop = stop_if_running
+
+
+def _ignore_signals() -> None:
+    """Ignore SIGINT and SIGTERM while the member stops, which takes a bounded time."""
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: None)
 

@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.epollreactor import EPollReactor
 from twisted.logger import capturedLogs
 
+from kvdb.server.process import tolerate_second_stop
 from kvdb.server.reactor import MemberReactor
 
 
@@ -79,6 +80,15 @@ def test_a_failing_call_is_logged_and_the_others_run(reactor):
         reactor.runUntilCurrent()
     assert ran == ["next"]
     assert [event["log_failure"].type for event in events] == [ZeroDivisionError]
+
+
+def test_two_signals_in_one_turn_stop_it_without_a_traceback(reactor):
+    tolerate_second_stop(reactor)
+    reactor.callWhenRunning(reactor.sigInt, 2)
+    reactor.callWhenRunning(reactor.sigTerm, 15)
+    with capturedLogs() as events:
+        reactor.run(installSignalHandlers=False)
+    assert not [event for event in events if "log_failure" in event]
 
 
 class Reader:
