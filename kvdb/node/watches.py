@@ -546,8 +546,9 @@ class Watches:
                     self._fall_behind()
                     return
                 self._delivered_revision = revision
-        except CompactedRevision:
-            # A snapshot replaced the store, or no history is kept at all.
+        except (CompactedRevision, EngineDamaged, EngineUnreadable):
+            # A snapshot replaced the store, no history is kept at all, or a read has
+            # failed.  Reading the history ends the watches if the error persists.
             self._fall_behind()
 
     def _fall_behind(self) -> None:

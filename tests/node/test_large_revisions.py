@@ -28,6 +28,7 @@ from kvdb.node import large_revisions
 from kvdb.node.large_revisions import IDLE_VIEW_SECONDS
 from kvdb.rest.handlers import watch as handler
 from kvdb.store.commands import Compact, Put
+from kvdb.store.engine.base import EngineUnreadable
 from kvdb.store.releases import NEWEST
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from tests.etcd.calling import backend_of
@@ -292,6 +293,24 @@ def test_other_watches_do_not_wait_for_a_slow_client() -> None:
     world.run()
     found = {one.watch_id: [e.kv.key for e in one.events] for one in other.responses()}
     assert found == {0: [b"/other"], 1: [world.keys[700]]}
+
+
+def test_a_failed_read_after_a_large_revision_loses_no_change(monkeypatch) -> None:
+    world = World(*MANY_KEYS)
+    client = GrpcClient(world)
+    client.create(b"/other", b"")
+    world.delete()
+    world.database.write(Put(b"/other", b""))
+    store = type(world.database.store)
+
+    def fail_once(*_: Any) -> None:
+        monkeypatch.undo()
+        raise EngineUnreadable("too many open files")
+
+    monkeypatch.setattr(store, "record_of_put", fail_once)
+    world.run()
+    assert store.record_of_put is not fail_once
+    assert [e.kv.key for one in client.responses() for e in one.events] == [b"/other"]
 
 
 def test_puts_of_a_large_revision_have_the_values_of_that_revision() -> None:
