@@ -7,6 +7,7 @@ Each restore and recovery is killed once, each at another stage, and then run ag
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from urllib.parse import urlsplit
 
 from pyrage import x25519
 
@@ -125,10 +126,12 @@ def lose_machines(site):
     site.write()
     await_backup(site)
     revision = site.revision()
+    # After a recovery, the survivor is the first member.
+    last = max(site.ask("member list")["members"], key=lambda one: one["id"])
     reinstall(site, site.options)
     assert "apply --restore" in site.machines.type(APPLY, status=REFUSED)
     # Two members then serve, and their writes must survive the second run.
-    site.interrupt(RESTORE, f"kvdbctl: {max(site.options)}: start the member")
+    site.interrupt(RESTORE, f"kvdbctl: {urlsplit(last['url']).hostname}: start the")
     site.write()
     site.type(RESTORE)
     assert_works_again(site, revision)
