@@ -222,8 +222,11 @@ class Work:
         plane, store, soon = self.plane, self.plane.store, self.checks.soon
         maps = "namespaces/load/configmaps"
 
-        def create(number: int) -> bool:
-            return plane.ask("POST", maps, config_map(str(number))).status == 201
+        def create(name: object) -> bool:
+            return plane.ask("POST", maps, config_map(str(name))).status == 201
+
+        def list_names() -> list[str]:
+            return wait(lambda: names(plane.ask("GET", maps).json()), "a list")
 
         with plane.watching("load") as seen:
             with repeating(create, 0.05, threads=4) as made:
@@ -235,18 +238,24 @@ class Work:
                     with store.without(member, gently=True):
                         soon(f"writes with member {member} stopped", grows(made, 100))
                 self.rolls_out("controllers go on", "create deploy app --image=app:1")
-                with store.without(leader := store.leader(), (leader + 1) % 3):
-                    soon("not ready without a majority", lambda: not plane.is_ready())
-                soon("ready with the majority back", plane.is_ready)
-                soon("writes with the majority back", grows(made, 100))
-            listed = wait(lambda: names(plane.ask("GET", maps).json()), "a list")
-            lost = set(map(str, made)) - set(listed)
-            self.checks.equal("no acknowledged object is lost", lost, set())
-            print(
-                f"  members killed: {len(made)} objects acknowledged, {len(lost)} lost"
-            )
-            wanted = sorted(f"ADDED {name}" for name in listed if name.isdigit())
-            soon("one watch has seen each once", lambda: sorted(seen()) == wanted)
+
+            def has_seen_each_once() -> bool:
+                wanted = [f"ADDED {name}" for name in list_names() if name.isdigit()]
+                return sorted(seen()) == sorted(wanted)
+
+            soon("one watch has seen each once", has_seen_each_once)
+        # The watch need not survive what follows: after three seconds without a leader,
+        # the store ends the API server's watches, and that ends those of its clients.
+        with repeating(lambda number: create(f"x{number}"), 0.05, threads=4) as more:
+            wait(grows(more, 20), "objects are created")
+            with store.without(leader := store.leader(), (leader + 1) % 3):
+                soon("not ready without a majority", lambda: not plane.is_ready())
+            soon("ready with the majority back", plane.is_ready)
+            soon("writes with the majority back", grows(more, 100))
+        acknowledged = {*map(str, made), *(f"x{number}" for number in more)}
+        lost = acknowledged - set(list_names())
+        self.checks.equal("no acknowledged object is lost", lost, set())
+        print(f"  members killed: {len(acknowledged)} acknowledged, {len(lost)} lost")
         self.rolls_out("controllers work afterwards", "scale deploy/app --replicas=10")
 
 
