@@ -34,7 +34,10 @@ MAX_BUSY_SECONDS: Final = 1.0
 
 MAX_TURNS_AT_ONCE: Final = 1000
 """How many timers without a delay a machine may set at one moment of virtual time,
-before further ones wait for the CPU time that it has used."""
+before the next one waits for the CPU time that it has used."""
+
+MANY_TURNS_SECONDS: Final = 0.01
+"""The least CPU time that `MAX_TURNS_AT_ONCE` turns of a simulated machine use."""
 
 
 @implementer(IDelayedCall)
@@ -59,10 +62,12 @@ class Timer:
         clock = self._clock
         self.time = clock.peek() + delay
         self._token += 1
-        # Timers from a time with a slow CPU still wait when that has ended.  A program
-        # that polls for one of them would otherwise keep virtual time from passing.
-        if clock.work_seconds or (not delay and clock.count_turn() > MAX_TURNS_AT_ONCE):
+        if clock.work_seconds:
             delay += clock.busy_seconds
+        elif not delay and clock.count_turn() > MAX_TURNS_AT_ONCE:
+            # Timers from a time with a slow CPU still wait when that has ended.  A
+            # program that polls for one would otherwise keep virtual time from passing.
+            delay = max(clock.busy_seconds, MANY_TURNS_SECONDS)
         clock.timeline.at(
             clock.timeline.now + delay / clock.rate, self._due, self._token, clock.life
         )

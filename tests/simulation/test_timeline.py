@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kvdb.simulation.timeline import MachineClock, Timeline
 
 
@@ -29,15 +31,18 @@ def test_with_a_slow_cpu_work_takes_time_and_delays_the_next_turn():
     assert turns == [0.5]
 
 
-def test_polling_for_a_timer_from_a_slow_time_lets_the_time_pass():
+@pytest.mark.parametrize("changes_speed", [False, True])
+def test_polling_for_a_timer_from_a_slow_time_lets_the_time_pass(changes_speed):
     timeline = Timeline()
     clock = MachineClock(timeline, lambda: None, work_seconds=0.25)
     clock.seconds()
     awaited = clock.callLater(0, lambda: None)
     clock.work_seconds = 0.0
+    if changes_speed:
+        clock.run_at(1.0)
 
     def poll():
-        assert timeline.events < 10_000, "the time stands still"
+        assert timeline.events < 100_000, "the time stands still"
         if awaited.active():
             clock.callLater(0, poll)
 
