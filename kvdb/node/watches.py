@@ -96,6 +96,10 @@ MAX_WHOLE_BYTES: Final = 512 << 10
 """Bytes of one revision's changes above which a watch gets them in slices, as its
 client reads them.  A single change is always delivered whole."""
 
+MAX_WHOLE_SECONDS: Final = 0.05
+"""Seconds of reading one revision's changes after which a watch gets them in slices.
+Only reads from the disk take so long."""
+
 MAX_STEPS_PER_TURN: Final = 128
 """The most steps that the delivery of large revisions takes in one reactor turn.  A
 step searches one part of a revision, or handles one slice for one watch."""
@@ -581,16 +585,17 @@ class Watches:
     ) -> list[Change]:
         """
         Read the changes of the `events` with the indexes `numbers`.  Return none if
-        they are too large to be delivered at once.
+        they are too large, or too slow to read, to be delivered at once.
         """
         if len(numbers) == 1:
             return [self._change(revision, events[numbers[0]], with_replaced)]
-        changes, size = [], 0
+        changes, size, seconds = [], 0, self.clock.seconds
+        deadline = seconds() + MAX_WHOLE_SECONDS
         for number in numbers:
             change = self._change(revision, events[number], with_replaced)
             changes.append(change)
             size += size_of(change)
-            if size > MAX_WHOLE_BYTES:
+            if size > MAX_WHOLE_BYTES or seconds() > deadline:
                 return []
         return changes
 

@@ -366,13 +366,10 @@ def draw_long_apply(seed: int, kind: str, seconds: float = SECONDS) -> Case:
         watchers=2,
         grpc_watchers=1,
     )
-    # Two kinds of reads take one long turn on a slow disk, which alone would delay a
-    # probe or a snapshot: the lists and counts of all keys that these clients send, and
-    # the values of a past revision for a watch that catches up.
+    # The lists and counts of all keys that these clients send take one long turn on a
+    # slow disk, which alone would delay a probe or a snapshot.
     if kind != "large deletions and crashes":
         workload = evolve(workload, transaction_clients=0)
-    if kind == "large deletions":
-        workload = evolve(workload, watchers=0)
     plan = Plan(
         seed=seed,
         node=node,

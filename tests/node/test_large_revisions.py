@@ -324,6 +324,37 @@ def test_puts_of_a_large_revision_have_the_values_of_that_revision() -> None:
     assert later.events[0].kv.value == b"later"
 
 
+@pytest.mark.parametrize("count", [2, 300])
+def test_a_past_revision_is_read_from_a_slow_disk_in_short_turns(monkeypatch, count):
+    world = World(count, 10)
+    world.database.write(Put(world.keys[-1], b"later"))
+    clock, engine = world.clock, type(world.database.store.engine)
+    world.database.store._keys.recent.clear()
+    client = GrpcClient(world)
+    get, turns = engine.get, []
+
+    def get_slowly(self: Any, key: bytes) -> Any:
+        clock.rightNow += 0.03
+        return get(self, key)
+
+    def timed(work: Any) -> Any:
+        def run(self: Any) -> None:
+            began = clock.seconds()
+            work(self)
+            turns.append(clock.seconds() - began)
+
+        return run
+
+    monkeypatch.setattr(engine, "get", get_slowly)
+    watches = type(world.watches)
+    monkeypatch.setattr(watches, "_next_turn", timed(watches._next_turn))
+    client.create(start_revision=world.revision - 1)
+    world.run()
+    found = [e.kv.value for one in client.responses() for e in one.events]
+    assert found == [world.value] * count + [b"later"]
+    assert 0 < max(turns) < 0.3
+
+
 def test_nothing_else_is_sent_between_fragments(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
