@@ -279,7 +279,8 @@ class _DeletionInParts:
         part = Part(rest, self._began, size)
         while part.rest is not None and not part.is_full:
             yield self._turns.turn()
-            read = store.read(part.rest, min(PART_KEYS, size.keys + 1), PART_BYTES)
+            most = min(PART_KEYS, size.keys + 1)
+            read = store.read_uncached(part.rest, most, PART_BYTES)
             part.add(read.found(), read.rest)
         if part.is_empty:
             self._rest = None

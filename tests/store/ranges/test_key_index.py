@@ -221,8 +221,8 @@ def test_writes_keep_the_index_complete_at_little_cost(scanned, is_shuffled):
 def test_blocks_that_are_read_again_come_from_the_cache(scanned):
     store = new_store()
     fill(store, range(1000))
-    list(parts_of(store._keys.index.read, ALL_KEYS))
-    list(parts_of(store._keys.index.read, ALL_KEYS))
+    list(parts_of(store.read, ALL_KEYS))
+    list(parts_of(store.read, ALL_KEYS))
     do(store, Put(b"000500", b"new"), Delete(b"000501"))
     scanned.clear()
     keys = KeyRange(b"000500", b"000502")
@@ -300,7 +300,7 @@ def test_a_read_in_flight_stops_using_the_index_that_a_snapshot_replaces():
     store = new_store()
     fill(store, range(1000))
     for _ in range(3):
-        list(parts_of(store._keys.index.read, ALL_KEYS))
+        list(parts_of(store.read, ALL_KEYS))
     index, revision = store._keys.index, store.revision
     assert index.reaches(revision) and index.cache.memory
     receiver = store.receive_snapshot()
