@@ -42,7 +42,15 @@ CHANGES: Final = (
 )
 """Later commands, which change the response to every read in the table."""
 
-TRACED_READS: Final = ("encoded", "get", "read", "range", "open_range", "evaluate")
+TRACED_READS: Final = (
+    "encoded",
+    "get",
+    "read",
+    "read_uncached",
+    "range",
+    "open_range",
+    "evaluate",
+)
 """The methods of the store by which the paths differ."""
 
 MAX_TURNS: Final = 50

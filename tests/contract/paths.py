@@ -145,7 +145,7 @@ ETCD: Final = (
          f"write:/a/ {USES_LEASE}", "Transaction"),
     Path("delete", WRITE, "KV/DeleteRange", ALL, "write:/a/", "Transaction"),
     Path("delete in parts", WRITE, "KV/DeleteRange", ALL, "write:/a/",
-         "Transaction read",
+         "Transaction read_uncached",
          limits={**SMALL_PARTS, "kvdb.queries.deletion.KEYS_IN_LARGE_PART": 1}),
     Path("delete with the previous values", WRITE, "KV/DeleteRange",
          {**ALL, "prev_kv": True}, UPDATES, "Transaction"),
