@@ -2,6 +2,8 @@
 
 from itertools import permutations
 
+import pytest
+
 from tests.access.basic_header import basic
 from tests.support.access_files import Guarded, access
 from tests.support.local_database import Conversation, Server
@@ -39,6 +41,7 @@ def statuses(talk):
     return found
 
 
+@pytest.mark.slow
 def test_from_any_rules_to_any_others():
     fresh = [statuses(member(rules)[1]) for rules in RULES]
     for before, after in permutations(range(len(RULES)), 2):

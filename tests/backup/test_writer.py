@@ -151,6 +151,7 @@ def test_pruning_keeps_what_the_retention_needs(tmp_path, hours, oldest):
         restored(cluster.storage, oldest - 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", range(1, 16))
 def test_a_crash_while_pruning_leaves_no_broken_chain(tmp_path, step):
     cluster = three_chains(tmp_path)

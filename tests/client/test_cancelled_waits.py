@@ -224,6 +224,7 @@ def test_a_lease_that_ends_before_the_key_is_written_is_lost(cluster):
         cluster.run(waiting)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [1.3, 5])
 @pytest.mark.parametrize("has_hung_member", [False, True])
 def test_slow_renewals_count(cluster, seconds, has_hung_member):

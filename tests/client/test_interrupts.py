@@ -30,6 +30,7 @@ def raising_at(line, error):
     return trace, raised
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [TimeoutError, KeyboardInterrupt])
 @pytest.mark.parametrize("is_connected", [False, True])
 @pytest.mark.filterwarnings(

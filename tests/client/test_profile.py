@@ -138,6 +138,7 @@ def test_a_broken_default_profile_does_not_stop_other_endpoints(kind, monkeypatc
     assert used(kind()) == ("http://c:1", None)
 
 
+@pytest.mark.slow
 @every_client
 def test_other_credentials_replace_all_of_the_profiles(kind, monkeypatch):
     save("etc", ANN + 'cert = "missing"').with_name("password").unlink()

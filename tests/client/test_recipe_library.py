@@ -553,6 +553,7 @@ def cost_of_a_job(monkeypatch, *, waiting=0, claimed=0, idle=0):
     return cost
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("few", "many"),
     [

@@ -88,6 +88,7 @@ async def test_the_client_trusts_its_member_without_the_ca_but_no_other(tmp_path
         await member.stopService()
 
 
+@pytest.mark.slow
 @timed
 async def test_members_find_each_other_by_name(tmp_path):
     cluster = [f"http://localhost:{port}" for port in free_ports(2)]

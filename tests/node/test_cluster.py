@@ -165,6 +165,7 @@ class WritesAndReads(SynchronousTestCase):
             cluster.result(write)
         self.assertEqual(leader.store.applied_index - before, 1)
 
+    @pytest.mark.slow
     def test_deletions_of_many_keys_do_not_share_a_turn(self) -> None:
         sizes: list[int] = []
         write = WriteBatch.write
@@ -433,6 +434,7 @@ class Faults(SynchronousTestCase):
                 digests = {n.replica.store.digest() for n in cluster.nodes()}
                 self.assertEqual(len(digests), 1)
 
+    @pytest.mark.slow
     def test_writes_of_a_killed_leader_are_applied_once(self) -> None:
         for seed in range(10):
             with self.subTest(seed=seed):
@@ -730,6 +732,7 @@ class Faults(SynchronousTestCase):
             cluster.node(behind).replica.store.digest(), leader.replica.store.digest()
         )
 
+    @pytest.mark.slow
     def test_the_log_waits_for_a_snapshot_of_a_small_store(self) -> None:
         # While it is sent, more is written than the store holds.
         cluster = Cluster(3, snapshot_count=10, history_revisions=10)
@@ -1204,6 +1207,7 @@ class Membership(SynchronousTestCase):
         gone.refused(9, refusal)  # a learner: the other voter may not know yet
         self.assertEqual(stopped, [])
 
+    @pytest.mark.slow
     def test_a_removed_member_that_restarts_alone_stops(self) -> None:
         cluster = Cluster(3)
         leader = cluster.leader()

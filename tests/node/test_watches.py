@@ -410,6 +410,7 @@ class WatchesTests(SynchronousTestCase):
         self.assertIs(heard.watch.state, WatchState.LIVE)
         self.assertEqual(list(world.clock.getDelayedCalls()), [])
 
+    @pytest.mark.slow
     @settings(max_examples=60, deadline=None)
     @given(st.integers(0, 2**32))
     def test_each_watch_gets_all_its_events_in_order(self, seed: int) -> None:

@@ -35,6 +35,7 @@ def survey(directory: str) -> Survey:
         return survivor.survey
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("applied", [0, 1, 30, None])
 def test_all_received_entries_are_kept(tmp_path: Path, applied: int | None) -> None:
     """Even if little of it had reached the store."""

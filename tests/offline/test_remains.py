@@ -160,6 +160,7 @@ def test_entries_are_not_joined_to_those_that_a_lost_one_replaced(
     assert made.survey.committed < 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["INSTANCE", "CURRENT", "engine-00000001/CURRENT"])
 def test_an_empty_small_file_loses_nothing(tmp_path: Path, name: str) -> None:
     member = member_of(tmp_path / "m", puts(10), 5)
@@ -181,6 +182,7 @@ def test_a_refused_start_leaves_the_store_to_be_rescued(tmp_path: Path) -> None:
     assert "if the log had entries after 11, they are lost" in made.warnings
 
 
+@pytest.mark.slow
 def test_a_bad_block_revives_no_older_record(tmp_path: Path) -> None:
     commands = [*puts(200), *puts(200, 1), Delete(b"/051")]
     member = member_of(tmp_path / "m", commands, 200, 401)
@@ -244,6 +246,7 @@ def test_the_log_ends_at_an_entry_that_needs_a_lost_key(tmp_path: Path) -> None:
     assert "the entries 204 to 205 are lost" in made.warnings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("index", [5, 7, 8, 9])
 def test_a_damaged_log_leaves_no_secured_cluster_open(
     tmp_path: Path, index: int

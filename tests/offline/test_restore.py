@@ -84,6 +84,7 @@ def test_records_and_outcomes_equal_the_backup(tmp_path: Path, backup: Path) -> 
         assert len(list(store.engine.scan(b"i", b"j"))) == 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", RELEASED, ids=lambda path: path.stem)
 def test_backups_of_earlier_releases(tmp_path: Path, path: Path) -> None:
     """

@@ -79,6 +79,7 @@ def sample() -> Message:
 
 
 class RoundTrip(SynchronousTestCase):
+    @pytest.mark.slow
     @settings(deadline=None, max_examples=200)
     @given(st.lists(messages, min_size=1, max_size=4))
     def test_messages_arrive_as_they_were_sent(self, sent: list[Message]) -> None:

@@ -230,6 +230,7 @@ def test_a_forwarded_request_keeps_its_sender_and_term():
     assert answered(group, 2) == [b"a"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 4, 5])
 @pytest.mark.parametrize("seed", range(10))
 def test_no_read_index_is_below_what_was_committed_when_the_read_began(size, seed):

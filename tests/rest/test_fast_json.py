@@ -58,6 +58,7 @@ def random_call(random):
     return post(prefix + path, body, *random.sample(HEADERS, random.randrange(3)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(25))
 def test_random_calls_in_random_pieces(seed):
     random, pieces = Random(seed), []

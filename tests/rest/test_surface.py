@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from urllib.parse import quote_from_bytes
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
@@ -557,6 +558,7 @@ class Addresses(SynchronousTestCase):
 class AnyBytes(SynchronousTestCase):
     """No input makes the server fail."""
 
+    @pytest.mark.slow
     @settings(
         deadline=None,
         max_examples=150,

@@ -110,6 +110,7 @@ async def test_a_retry_with_an_idempotency_key_gets_the_first_response(
     assert other[0] == 422
 
 
+@pytest.mark.slow
 @with_nodes(3)
 async def test_three_nodes_add_and_remove(nodes: Nodes) -> None:
     """Over the real peer protocol."""

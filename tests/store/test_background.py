@@ -80,6 +80,7 @@ def with_free_space(monkeypatch, size):
     monkeypatch.setattr(compactions.shutil, "disk_usage", lambda _: disk)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_closed", [True, False])
 def test_no_files_are_rewritten_into_the_reserve_while_a_view_holds_them(
     engine, monkeypatch, is_closed

@@ -317,6 +317,7 @@ def with_long_pairs() -> Store:
     return store
 
 
+@pytest.mark.slow
 def test_longer_pairs_of_earlier_releases_are_sent_and_saved(tmp_path: Path) -> None:
     store = with_long_pairs()
     assert copied(list(store.open_snapshot().chunks())).digest() == store.digest()

@@ -124,6 +124,7 @@ def visible(store):
     return store.revision, store.history_bytes(), records, earlier, leases, events
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seed", "is_rocks"), [(1, False), (2, False), (3, False), (4, True)]
 )

@@ -25,6 +25,7 @@ def policy_of(line):
     return settings.tls.policy
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_server", [True, False])
 @pytest.mark.parametrize(
     ("line", "only_suite", "connects"),

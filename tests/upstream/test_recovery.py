@@ -12,6 +12,7 @@ from tests.offline.recovering import URL, change, recover
 from tests.support.stopped import read_directory
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replica", [False, True])
 @pytest.mark.parametrize("commit", [2, 3])
 def test_no_other_voter_or_learner_remains(tmp_path, commit, replica):

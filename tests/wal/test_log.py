@@ -6,6 +6,7 @@ import struct
 from random import Random
 from typing import Final
 
+import pytest
 from twisted.internet.defer import Deferred, fail
 
 from kvdb.raft.messages import ENTRY_OVERHEAD, Entry, HardState
@@ -87,6 +88,7 @@ class AppendTests(LogTestCase):
         log = self.reopen(log)
         self.assertEqual(content(log), expected)
 
+    @pytest.mark.slow
     def test_a_gap_is_refused(self) -> None:
         log = self.open()
         with self.assertRaisesRegex(AssertionError, "entry 3 appended"):

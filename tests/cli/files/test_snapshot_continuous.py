@@ -58,6 +58,7 @@ def test_a_missing_object_fails_every_command(tmp_path, cluster):
     assert os.listdir(tmp_path) == ["backup"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("notice", Notice)
 def test_a_notice_fails_list_and_verify_until_it_is_removed(cluster, notice):
     storage, name = cluster.storage, notice.object_name(f"{OWNER.cluster_id:016x}")
@@ -87,6 +88,7 @@ def test_a_time_that_a_later_history_has_pruned_is_refused(tmp_path, cluster):
     assert json.loads(result.stdout)["restored_revision"] == 7
 
 
+@pytest.mark.slow
 def test_members_get_the_same_store_from_other_objects(tmp_path, cluster):
     url = cluster.storage.url
     first = restore(url, tmp_path / "1")

@@ -337,6 +337,7 @@ def test_invalid_input_names_its_line_and_writes_nothing(shell, name, content, w
     assert shell.cluster.store.revision == 1
 
 
+@pytest.mark.slow
 def test_the_longest_value_is_validated_without_a_write(shell):
     text = f"A={TOO_LONG[2:]}"
     assert run_import(shell, "a.env", text, "--dry-run")[0] == 0, shell.error
@@ -345,6 +346,7 @@ def test_the_longest_value_is_validated_without_a_write(shell):
     assert run_import(shell, "a.env", text)[0] == 0
 
 
+@pytest.mark.slow
 def test_without_a_prefix_only_the_keys_of_the_file_are_compared(shell):
     put(shell, {f"/{name}": bytes(1 << 20) for name in "abcdefg"})
     text = json.dumps(dict.fromkeys("abcdef", ""))

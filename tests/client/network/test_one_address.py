@@ -140,6 +140,7 @@ def resolve_to_two_addresses(monkeypatch):
     monkeypatch.setattr(reactor.nameResolver, "_getaddrinfo", addresses)
 
 
+@pytest.mark.slow
 @over_all_transports
 def test_an_address_that_hangs_is_left(kind, monkeypatch):
     resolve_to_two_addresses(monkeypatch)

@@ -89,6 +89,7 @@ def test_nothing_is_sent_to_untrusted_servers(kind, secured):
     assert not secured.values
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("others", "more", "why"),
     [
@@ -131,6 +132,7 @@ def test_a_wildcard(kind, authority, tmp_path, monkeypatch):
             assert_served(client)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["bundle", "Python's own", "SSL_CERT_FILE"])
 @over_all_transports
 def test_the_cas_of_the_system_are_trusted_by_default(
@@ -153,6 +155,7 @@ def test_the_cas_of_the_system_are_trusted_by_default(
         refusal(client)
 
 
+@pytest.mark.slow
 @over_all_transports
 def test_a_large_value_with_a_certificate_from_an_intermediate_ca(
     kind, authority, tmp_path

@@ -209,6 +209,7 @@ def test_a_leader_has_a_key(world: World) -> None:
     assert world.database.store.get(b"") is None
 
 
+@pytest.mark.slow
 def test_very_many_may_queue_at_once(world: World) -> None:
     locks, count = Locks(world.backend), MAX_HELD_VIEWS + 10
     leases = [world.lease(number, 1000) for number in range(1, count)]

@@ -42,6 +42,7 @@ def offered(place):
     return [restored(Selection(place, "", name)) for name in names]
 
 
+@pytest.mark.slow
 def test_leaders_take_turns_in_one_history(key):
     cluster = BackedUp(3, backup_full_interval=4.0, key=key)
     for node_id in 1, 2, 3, 1:

@@ -397,6 +397,7 @@ def test_failing_pruning_stops_neither_segments_nor_full_backups():
     assert leader.status().backup.error
 
 
+@pytest.mark.slow
 def test_a_failed_full_backup_that_was_stored_after_all_is_no_longer_an_error():
     cluster = started(1, backup_full_interval=20.0)
     storage, leader = cluster.storage, cluster.leader()

@@ -262,6 +262,7 @@ def wait_for(cluster, node, condition, seconds=8):
         run_with_reports(cluster, 0.5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("condition", Condition)
 def test_each_cause_leads_to_its_condition(condition):
     cluster, leader, node, other = settled()

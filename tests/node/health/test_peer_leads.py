@@ -41,6 +41,7 @@ def test_a_leader_that_is_behind_a_majority_hands_over(monkeypatch, seconds):
     assert write_slowly(monkeypatch, seconds, 12) <= 9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seconds",
     [
@@ -55,6 +56,7 @@ def test_an_entry_that_is_long_for_a_majority_causes_no_election(monkeypatch, se
     assert write_slowly(monkeypatch, seconds, max(seconds) + 2) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("slow", "hands_over"), [(1, True), (2, False), (3, False)])
 def test_a_leader_that_is_outrun_hands_over_before_it_is_behind(
     monkeypatch, slow, hands_over

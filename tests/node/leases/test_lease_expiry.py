@@ -65,6 +65,7 @@ def test_a_lease_ends_in_time(cluster: Cluster) -> None:
     key_ends(cluster, TTL)
 
 
+@pytest.mark.slow
 def test_a_renewal_counts_from_when_it_is_applied(cluster: Cluster) -> None:
     grant(cluster)
     follower = next(node for node in cluster.nodes() if not node.pump.leading)
@@ -172,6 +173,7 @@ def test_many_leases_end_together(cluster: Cluster) -> None:
         assert not expiry._due and not expiry._heap and not expiry._next_check
 
 
+@pytest.mark.slow
 def test_renewed_leases_do_not_delay_the_end_of_others(cluster: Cluster) -> None:
     leader = cluster.leader()
     many = range(100, 3100)

@@ -38,6 +38,7 @@ def set_disk(cluster, node, size):
     cluster.machines[node.pump.node_id].disk.space = LOG_AND_MARGIN + size - used
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings", [{}, {"history_revisions": 0, "history_seconds": 3600.0}]
 )

@@ -8,6 +8,7 @@ from itertools import islice
 from pathlib import Path
 from unittest import mock
 
+import pytest
 from rocksdict import Options, Rdict
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -96,6 +97,7 @@ class RocksDirectoryTests(OnRocks):
             self.engines.stage()
         self.assertEqual(self.names(), ["CURRENT", "engine-00000001"])
 
+    @pytest.mark.slow
     def test_a_file_for_etcd_leaves_nothing_wherever_it_ends(self) -> None:
         for number in range(2000):
             self.do(Put(b"%d" % number, bytes(50)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
@@ -39,6 +40,7 @@ class RecentTests(SynchronousTestCase):
             recent.discard(b"x")
             self.assertIsNone(recent.get(b"x"))
 
+    @pytest.mark.slow
     @settings(deadline=None, max_examples=100)
     @given(st.lists(st.lists(COMMANDS, max_size=6), max_size=12), st.integers(0, 2000))
     def test_cached_and_uncached_reads_are_equal(
