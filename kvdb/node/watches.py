@@ -98,7 +98,7 @@ client reads them.  A single change is always delivered whole."""
 
 MAX_WHOLE_SECONDS: Final = 0.05
 """Seconds of reading one revision's changes after which a watch gets them in slices.
-Only reads from the disk take so long."""
+It keeps a member responsive whose values must be read from a slow disk."""
 
 MAX_STEPS_PER_TURN: Final = 128
 """The most steps that the delivery of large revisions takes in one reactor turn.  A
