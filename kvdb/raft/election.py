@@ -81,7 +81,9 @@ def hup(raft: Raft, campaign: Campaign) -> None:
 
 def _has_unapplied_conf_change(raft: Raft) -> bool:
     log = raft.log
-    low = log.applied + 1
+    # The application reports a batch of entries only when it has applied all of them,
+    # and may have compacted the first ones by then.
+    low = max(log.applied + 1, log.first_index())
     while low <= log.committed:
         entries = log.slice(low, log.committed + 1, _SCAN_BYTES)
         if any(entry.type is not EntryType.NORMAL for entry in entries):
