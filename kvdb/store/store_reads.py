@@ -307,12 +307,16 @@ class StoreReads:
     def read(self, keys: KeyRange, most: int, max_bytes: int) -> RangePart:
         """
         Read the first current records of a range through the index: up to `most`, and
-        none after `max_bytes` have been read.
+        none after `max_bytes` have been read.  There is no time limit, so a caller that
+        can pause should use `open_range`.
         """
-        return self._keys.index.read(keys, most, max_bytes)
+        return self._keys.index.read_at_once(keys, most, max_bytes)
 
     def read_uncached(self, keys: KeyRange, most: int, max_bytes: int) -> RangePart:
-        """Like `read`, for a range that is being deleted and is not read again."""
+        """
+        Like `read` with a time limit, for a range that is being deleted and is not read
+        again.
+        """
         # The index would cache whole blocks.  The block that follows deleted keys
         # begins before them, so loading it steps over all their tombstones.
         is_over = self._keys.index.time_limit()

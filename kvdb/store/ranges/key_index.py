@@ -187,6 +187,16 @@ class KeyIndex:
         `reaches`.
         """
         part = RangePart(most, max_bytes, is_over=self.time_limit())
+        return self._fill(part, keys, revision)
+
+    def read_at_once(self, keys: KeyRange, most: int, max_bytes: int) -> RangePart:
+        """
+        Like `read` without a time limit, for a caller that cannot pause between parts.
+        On a slow disk, the limit would make it begin a new scan for each record.
+        """
+        return self._fill(RangePart(most, max_bytes), keys, None)
+
+    def _fill(self, part: RangePart, keys: KeyRange, revision: int | None) -> RangePart:
         self._seeks = 0
         low = keys.low
         # The changes come newest first, so each key keeps what preceded its oldest one.
@@ -303,7 +313,7 @@ class KeyIndex:
         whole, edges = self.blocks.divide(keys)
         count = self.blocks.count(whole)
         for edge in edges:
-            count += sum(part.count for part in parts_of(self.read, edge))
+            count += sum(part.count for part in parts_of(self.read_at_once, edge))
         return count - sum(added for _, _, added in self._since(revision, keys))
 
     def usage(self, keys: KeyRange) -> Usage:
@@ -314,7 +324,7 @@ class KeyIndex:
         whole, edges = self.blocks.divide(keys)
         count, size = self.blocks.count(whole), sum(self.blocks.sizes[whole])
         for edge in edges:
-            for part in parts_of(self.read, edge):
+            for part in parts_of(self.read_at_once, edge):
                 count += part.count
                 size += part.size - part.count * _HEADER_BYTES
         return Usage(count, size)

@@ -218,6 +218,20 @@ def test_writes_keep_the_index_complete_at_little_cost(scanned, is_shuffled):
     assert len(scanned) <= 4 * key_blocks.BLOCK_KEYS
 
 
+def test_reads_that_cannot_pause_scan_each_block_once_on_a_slow_disk(monkeypatch):
+    store, scans, scan = new_store(), [], MemoryView.scan
+    fill(store, range(1000))
+    store.time_limit = lambda: lambda: True
+    monkeypatch.setattr(MemoryView, "scan", lambda *a: scans.append(a) or scan(*a))
+    keys = KeyRange(b"000010", b"000990")
+    assert count_of(store.open_range(store.revision), keys) == 980
+    assert len(scans) <= 2
+    assert store.usage(keys) == Usage(980, 980 * 7)
+    assert len(scans) <= 4
+    assert sum(part.count for part in parts_of(store.read, keys)) == 980
+    assert len(scans) <= 4 + len(store._keys.index.blocks.firsts)
+
+
 def test_blocks_that_are_read_again_come_from_the_cache(scanned):
     store = new_store()
     fill(store, range(1000))
