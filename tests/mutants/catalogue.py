@@ -1817,7 +1817,7 @@ MUTANTS: Final = (
         "etcd/services/watch.py",
         "            response.fragment = False\n",
         "",
-        seed=120,
+        tests="tests/etcd/services/test_watch.py -k fragments",
     ),
     # Ends of parts, caches, and crossings.
     Mutant(

@@ -166,6 +166,18 @@ def test_pauses_change_nothing_and_show_no_half_entry(
     store.close()
 
 
+def test_the_next_entry_sees_a_prepared_deletion(small_bounds, monkeypatch):
+    monkeypatch.setattr(transactor, "PREPARED_FROM_KEYS", 3)
+    store = new_store()
+    do(store, *[Put(key, b"old") for key in KEYS])
+    deletion = Transaction(success=[DeleteKeys(with_prefix(b"a"))])
+    index = store.applied_index
+    entries = [together(index + 1, deletion), together(index + 2, Put(KEYS[0], b"new"))]
+    while rest := [one for one in entries if one.index > store.applied_index]:
+        store.apply(rest)
+    assert store.get(KEYS[0]).version == 1
+
+
 LONG_COMMANDS = {
     "puts": [Put(key, b"new") for key in KEYS],
     "retried puts": [Put(key, b"new", idempotency_key=key) for key in KEYS],
