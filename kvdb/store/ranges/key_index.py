@@ -239,7 +239,7 @@ class KeyIndex:
             end = blocks.end(block)
             if high is not None and (end is None or high < end):
                 end = high
-            if (cached := self._cached(block, part.is_over)) is not None:
+            if (cached := self._cached(block)) is not None:
                 stopped_at = part.add_cached(cached, low, end)
             else:
                 before = part.count
@@ -251,10 +251,10 @@ class KeyIndex:
             low, block = end, block + 1
         return None
 
-    def _cached(self, block: int, is_over: Callable[[], bool]) -> Records | None:
+    def _cached(self, block: int) -> Records | None:
         """
         The records of a block, if it is cached, or has now become worth caching and can
-        be read before `is_over`.
+        be read within the `time_limit`.
         """
         blocks, cache = self.blocks, self.cache
         first = blocks.firsts[block]
@@ -267,6 +267,7 @@ class KeyIndex:
             scan = self._scan(KeyRange(first, blocks.end(block)))
             step = 1 + TIMED_BYTES * blocks.counts[block] // (1 + blocks.sizes[block])
             found: list[Pair] = []
+            is_over = self.time_limit()
             while more := list(islice(scan, step)):
                 found += more
                 if is_over():

@@ -218,18 +218,28 @@ def test_writes_keep_the_index_complete_at_little_cost(scanned, is_shuffled):
     assert len(scanned) <= 4 * key_blocks.BLOCK_KEYS
 
 
-def test_reads_that_cannot_pause_scan_each_block_once_on_a_slow_disk(monkeypatch):
+def test_reads_that_cannot_pause_need_few_scans_on_a_slow_disk(monkeypatch):
     store, scans, scan = new_store(), [], MemoryView.scan
     fill(store, range(1000))
     store.time_limit = lambda: lambda: True
     monkeypatch.setattr(MemoryView, "scan", lambda *a: scans.append(a) or scan(*a))
     keys = KeyRange(b"000010", b"000990")
     assert count_of(store.open_range(store.revision), keys) == 980
-    assert len(scans) <= 2
     assert store.usage(keys) == Usage(980, 980 * 7)
-    assert len(scans) <= 4
     assert sum(part.count for part in parts_of(store.read, keys)) == 980
-    assert len(scans) <= 4 + len(store._keys.index.blocks.firsts)
+    # Each block may also get an attempt to load it into the cache.
+    assert len(scans) <= 2 * (4 + len(store._keys.index.blocks.firsts))
+
+
+def test_a_short_read_loads_no_whole_block_from_a_slow_disk(scanned):
+    store = new_store()
+    for number in range(200):
+        do(store, Put(b"%06d" % number, bytes(1000)))
+    store.time_limit = lambda: lambda: True
+    for _ in range(30):
+        scanned.clear()
+        assert store.read(ALL_KEYS, 1, 1 << 20).count == 1
+        assert len(scanned) < key_blocks.BLOCK_KEYS / 4
 
 
 def test_blocks_that_are_read_again_come_from_the_cache(scanned):
