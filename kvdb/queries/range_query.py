@@ -269,7 +269,8 @@ class LongRange:
     def pieces(self) -> Iterator[bytes]:
         """
         Yield the result's serialized records in pieces of about `RANGE_PIECE_BYTES`,
-        and then close the view of the store from which they are read.
+        and then close the view of the store from which they are read.  A piece is empty
+        if the filters select none of its records, so that the caller can pause.
         """
         query, left = self._query, self.size
         if query.descending:
@@ -285,8 +286,7 @@ class LongRange:
             # With a filter, only the size shows where the limit ends the result.
             piece = whole[:left]
             left -= len(piece)
-            if piece:
-                yield piece
+            yield piece
             if not left:
                 break
         self.close()

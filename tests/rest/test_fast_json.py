@@ -80,6 +80,16 @@ def test_a_long_range_is_streamed_alike(version, monkeypatch):
     assert said.count(b"Content-Length") == 1
 
 
+def test_a_long_range_goes_on_after_keys_that_a_filter_skips(monkeypatch):
+    monkeypatch.setattr("kvdb.queries.range_query.MAX_KEPT_BYTES", 1)
+    monkeypatch.setattr("kvdb.store.ranges.range_part.PART_KEYS", 1)
+    puts = [post("/v3/kv/put", {"key": key}) for key in ("YQ==", "Yg==", "Yw==")]
+    listing = post("/v3/kv/range", {**ALL, "min_mod_revision": 4})
+    said = assert_same([*puts, listing], RestSettings())
+    assert said.count(b'"key":') == 1 and b'"key":"Yw=="' in said
+    assert said.endswith(b"}\r\n0\r\n\r\n")
+
+
 def test_a_long_range_ends_with_its_connection(monkeypatch):
     monkeypatch.setattr("kvdb.queries.range_query.MAX_KEPT_BYTES", 1)
     talk = Server().connect()

@@ -615,7 +615,8 @@ class LongBody:
             sink.write(self._object.end())
             sink.finish()
             return
-        sink.write(text)
+        if text:
+            sink.write(text)
         self._turns.wait(self)
 
     def pause(self) -> None:

@@ -575,9 +575,10 @@ class UnaryCall(_Call):
             self._end(Code.OK)
             self._close_long()
             return
-        self._unsent_bytes -= len(piece)
-        self._grpc.ledger.sent_bytes += len(piece)
-        self._stream.send(piece)
+        if piece:
+            self._unsent_bytes -= len(piece)
+            self._grpc.ledger.sent_bytes += len(piece)
+            self._stream.send(piece)
         self._grpc.turns.wait(self)
 
     def _abort(self, reason: int, code: Code) -> None:

@@ -99,3 +99,17 @@ def test_a_page_of_a_compacted_revision():
     member.database.write(Compact(95))
     request = {**ALL, "key": after(first), "limit": 10, "revision": 90}
     assert "compacted" in str(call(member, "Range", request).error)
+
+
+def test_a_long_result_pauses_among_the_keys_that_a_filter_skips(monkeypatch):
+    monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 10)
+    monkeypatch.setattr(range_part, "PART_KEYS", 10)
+    member = with_keys(200)
+    since = member.database.store.revision + 1
+    for key in b"00000", b"00199":
+        member.database.write(Put(key, b"new"))
+    [response] = call(member, "Range", {**ALL, "min_mod_revision": since}).sent
+    pieces = list(response.pieces)
+    assert len(pieces) >= 20
+    found = RangeResponse.FromString(b"".join(pieces))
+    assert [one.key for one in found.kvs] == [b"00000", b"00199"]
