@@ -66,7 +66,7 @@ from kvdb.node.large_revisions import (
 )
 from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import Event
-from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
+from kvdb.store.engine.base import Engine, EngineDamaged, EngineUnreadable
 from kvdb.store.store import Store
 from kvdb.telemetry.limits import Limit
 from kvdb.telemetry.pools import PoolUse
@@ -378,9 +378,11 @@ class Watches:
     _live_search: Search | None = field(init=False, default=None)
     _past_search: Search | None = field(init=False, default=None)
     _pass_reads_unswept: bool = field(init=False, default=False)
+    _engine: Engine = field(init=False)  # a snapshot gives the store another one
 
     def __attrs_post_init__(self) -> None:
         self._lane = Lane(self.clock)
+        self._engine = self.store.engine
         self.large_revisions = LargeRevisions(self.store, self.clock)
         self._delivered_revision = self.store.revision
 
@@ -533,6 +535,10 @@ class Watches:
         """
         if self._live_search is not None:
             return  # later revisions follow when the search has ended
+        if self._engine is not self.store.engine:
+            # A snapshot brings any number of revisions, so they are read in slices.
+            self._engine = self.store.engine
+            self._fall_behind()
         if self._live.watches and self._delivered_revision != self.store.revision:
             self._deliver_live()
         if self._live_search is None:
@@ -551,8 +557,8 @@ class Watches:
                     return
                 self._delivered_revision = revision
         except (CompactedRevision, EngineDamaged, EngineUnreadable):
-            # A snapshot replaced the store, no history is kept at all, or a read has
-            # failed.  Reading the history ends the watches if the error persists.
+            # No history is kept at all, or a read has failed.  Reading the history ends
+            # the watches if the error persists.
             self._fall_behind()
 
     def _fall_behind(self) -> None:
@@ -609,6 +615,7 @@ class Watches:
 
         @return: whether every watch that selects one of the changes has got them.
         """
+        began = self.clock.seconds()
         # By the identity of their table: the watches of the same keys, and the numbers
         # of the events that they select.
         selected: dict[int, tuple[list[StoreWatch], list[int]]] = {}
@@ -619,6 +626,10 @@ class Watches:
                 selected[id(alike)][1].append(number)
         if selected and turn.is_over:
             return False
+        # Past values may be on a slow disk.  A revision is matched again after a pause,
+        # so reading gets at least as much time as matching took.
+        is_past, now = index is self._reading, self.clock.seconds()
+        deadline = now + max(MAX_WHOLE_SECONDS, now - began)
         made: dict[tuple[tuple[int, ...], bool], list[Change]] = {}
         for watches, found in selected.values():
             numbers = tuple(found)
@@ -632,6 +643,8 @@ class Watches:
                 wanted = numbers, watch.selection.replaced
                 changes = made.get(wanted)
                 if changes is None:
+                    if is_past and made and self.clock.seconds() > deadline:
+                        return False
                     # Shared by all that select the same, so that they are encoded once.
                     changes = made[wanted] = self._changes(revision, events, *wanted)
                     if not changes:

@@ -29,6 +29,7 @@ from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import AdvanceRevision, Command, Compact, Delete, Member, Put
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.store import Store
+from kvdb.store.transaction import PutKey, Transaction
 
 
 @define(eq=False)
@@ -83,6 +84,14 @@ class World:
 
     def put(self, *keys: bytes) -> None:
         self.carry_out(*(Put(key, b"of " + key) for key in keys))
+
+    def install(self, other: World) -> None:
+        """Replace the store's content by a snapshot of another store."""
+        receiver = self.store.receive_snapshot()
+        for chunk in other.store.open_snapshot().chunks():
+            receiver.write(chunk)
+        receiver.finish()
+        self.store.install(receiver)
 
     def listen(
         self,
@@ -391,15 +400,55 @@ class WatchesTests(SynchronousTestCase):
             ahead.put(b"/a")
         heard = world.listen()
         world.put(b"/a")
-        receiver = world.store.receive_snapshot()
-        taken = ahead.store.open_snapshot()
-        for chunk in taken.chunks():
-            receiver.write(chunk)
-        receiver.finish()
-        world.store.install(receiver)
+        world.install(ahead)
         world.watches.ticked(True, 3)
         world.turns()
         self.assertEqual(heard.revisions, [2, 3, 4, 5])
+
+    def take_time(self, owner: type, method: str) -> None:
+        """Make each call of a method take 10 ms."""
+        real = getattr(owner, method)
+
+        def slowly(*arguments: Any) -> Any:
+            self.world.clock.rightNow += 0.01
+            return real(*arguments)
+
+        self.patch(owner, method, slowly)
+
+    def longest_turn(self) -> float:
+        """Deliver all changes, and return the seconds of the longest turn."""
+        world, seconds = self.world, []
+        for work in [world.watches.applied, *[world.turn] * 100]:
+            began = world.now
+            work()
+            seconds.append(world.now - began)
+        return max(seconds)
+
+    def test_the_history_of_a_snapshot_is_searched_in_short_turns(self) -> None:
+        heard, ahead = self.world.listen(key=b"/quiet"), World()
+        ahead.put(*[b"/busy"] * 100, b"/quiet")
+        self.world.install(ahead)
+        self.take_time(module.WatchIndex, "matching")
+        self.assertLess(self.longest_turn(), 0.1)
+        self.assertEqual(heard.revisions, [102])
+
+    def test_watches_of_many_keys_catch_up_from_a_slow_disk_in_short_turns(
+        self,
+    ) -> None:
+        keys = [b"/%d" % number for number in range(100)]
+        self.world.carry_out(Transaction(success=[PutKey(key, b"") for key in keys]))
+        heard = [self.world.listen(since=1, key=key) for key in keys]
+        self.take_time(Store, "record_of_put")
+        self.assertLess(self.longest_turn(), 0.1)
+        self.assertEqual([one.revisions for one in heard], [[2]] * 100)
+
+    def test_a_pause_of_the_process_puts_no_live_watch_behind(self) -> None:
+        keys = [b"/%d" % number for number in range(20)]
+        heard = [self.world.listen(key=key) for key in keys]
+        self.take_time(Store, "record_of_put")
+        puts = Transaction(success=[PutKey(key, b"") for key in keys])
+        self.world.carry_out(puts, puts)
+        self.assertEqual([one.revisions for one in heard], [[2, 3]] * 20)
 
     def test_events_of_a_snapshot_are_delivered_immediately(self) -> None:
         world = self.world
