@@ -417,6 +417,21 @@ class Cluster:
         """Start a machine after `delay` virtual seconds."""
         self.timeline.after(delay, self.start, machine)
 
+    def restart(self, machine: Machine, delay: float) -> None:
+        """
+        Ask a member to stop, and start it after `delay` virtual seconds.  If it has not
+        stopped by then, it is killed first.
+        """
+        life = machine.lives
+        machine.terminate()
+
+        def again() -> None:
+            if machine.is_up and machine.lives == life:
+                machine.kill()
+            self.start(machine)
+
+        self.timeline.after(delay, again)
+
     def _observe(self, machine: Machine) -> None:
         if self.broken is not None:
             return

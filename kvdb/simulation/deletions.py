@@ -77,8 +77,7 @@ def _lose_power(cluster: Cluster, machine: Machine, random: Random) -> None:
 
 
 def _terminate(cluster: Cluster, machine: Machine, random: Random) -> None:
-    machine.terminate()
-    cluster.start_later(machine, 3.0)
+    cluster.restart(machine, 3.0)
 
 
 def _transfer(cluster: Cluster, machine: Machine, random: Random) -> None:

@@ -214,15 +214,7 @@ def _kill(cluster: Cluster, machine: Machine, random: Random) -> None:
 
 @_of_a_machine
 def _terminate(cluster: Cluster, machine: Machine, random: Random) -> None:
-    life = machine.lives
-    machine.terminate()
-
-    def again() -> None:
-        if machine.is_up and machine.lives == life:
-            machine.kill()  # the stop took too long
-        cluster.start(machine)
-
-    cluster.timeline.after(3.0 + 4.0 * random.random(), again)
+    cluster.restart(machine, 3.0 + 4.0 * random.random())
 
 
 @_of_a_machine

@@ -214,7 +214,10 @@ def _unrest(cluster: Cluster) -> str | None:
             return f"member {node_id} is in another term"
         if node.pump.leader != leader.node_id:
             return f"member {node_id} does not know the leader"
-        if Condition.BEHIND in node.health.conditions:
+        # A measurement that began during a fault can still find the member behind.
+        lag = node.monitor._lag
+        is_in_doubt = lag.is_behind or lag._unconfirmed_since is not None
+        if is_in_doubt or Condition.BEHIND in node.health.conditions:
             return f"member {node_id} has not yet noticed that it has caught up"
     return None
 
