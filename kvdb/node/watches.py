@@ -16,8 +16,8 @@ Rules:
 * a watch gets each revision with changes that it selects once, in order, without
   gaps; if that becomes impossible, it is ended with the reason;
 * a compaction ends no live watch, even if it is applied together with the changes.  A
-  watch that was live, and is delayed by a large revision or by the bounds of a turn,
-  ends only if changes that it has not read yet are also swept from the engine;
+  watch that was live, and is delayed by a large revision, a snapshot or the bounds of a
+  turn, ends only if changes that it has not read yet are also swept from the engine;
 * there is no queue: changes not yet delivered are in the store's history, from which
   a watch that falls behind reads them;
 * all watches that are behind read history together, however many they are.  Those
