@@ -15,7 +15,7 @@ def test_the_file_of_each_release_opens(commit, tmp_path):
     with tarfile.open(SAMPLES / f"{commit}.tar.xz") as sample:
         path.write_bytes(sample.extractfile("kvdb-cluster/admin/cluster.toml").read())
     record = read_record(path)
-    assert [one.host for one in record.machines] == HOSTS
+    assert [one.host for one in record.machines if not one.replica] == HOSTS
     path.write_text(record_text(record))
     assert read_toml(path)["format"] == RECORD_FORMAT
     assert read_record(path) == record

@@ -18,6 +18,7 @@ RELEASES = {
     "7563ac7": 6,
     "7054c41": 6,
     "4ad2a2c": 7,
+    "67e655b": 8,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
