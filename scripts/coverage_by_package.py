@@ -11,13 +11,16 @@ from pathlib import Path
 
 from coverage import Coverage
 
+UNCOUNTED = Path("kvdb/deploy/apply/agent.py")
+"""Tests send it as text to a Python without packages, which cannot count its lines."""
+
 
 def main(least: float) -> int:
     """Return the exit status: 1 if a package is below `least` percent."""
     coverage = Coverage()
     coverage.load()
     packages: dict[str, tuple[int, int]] = {}
-    for path in sorted(Path("kvdb").rglob("*.py")):
+    for path in sorted(set(Path("kvdb").rglob("*.py")) - {UNCOUNTED}):
         package = path.parts[1] if len(path.parts) > 2 else "(database)"
         _, statements, _, missing, _ = coverage.analysis2(str(path))
         total, missed = packages.get(package, (0, 0))

@@ -75,6 +75,9 @@ SLOW_IN_PROCESS: Final = (
 )
 """Packages whose slow tests run the code under test in their own process."""
 
+COUNTED_WITH_CHILDREN: Final = ("cli", "deploy", "test_pytest_plugin.py")
+"""Tests whose child processes count lines too, because some code runs only there."""
+
 LONGEST: Final = (
     "test_three_machines.py",
     "test_install.py",
@@ -112,6 +115,30 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if getattr(getattr(item, "obj", None), "is_hypothesis_test", False):
             item.add_marker(pytest.mark.no_cover)
     items.sort(key=lambda item: item.path.name not in LONGEST)
+
+
+@pytest.fixture(scope="session")
+def coverage_of_children(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The settings with which a child process saves its lines for pytest-cov."""
+    root = Path(__file__).parent.parent
+    path = tmp_path_factory.mktemp("coverage") / "settings.ini"
+    path.write_text(
+        f"[run]\ninclude = {root}/kvdb/*\ndata_file = {root}/.coverage\n"
+        "parallel = true\ndisable_warnings = no-data-collected, no-sysmon\n"
+    )
+    return path
+
+
+@pytest.fixture(autouse=True)
+def count_lines_of_children(request: pytest.FixtureRequest) -> None:
+    """With `--cov`, count the lines of the processes of `COUNTED_WITH_CHILDREN`."""
+    if not request.config.getoption("cov_source", None):
+        return
+    here = Path(__file__).parent
+    if any(request.path.is_relative_to(here / p) for p in COUNTED_WITH_CHILDREN):
+        path = request.getfixturevalue("coverage_of_children")
+        monkeypatch = request.getfixturevalue("monkeypatch")
+        monkeypatch.setenv("COVERAGE_PROCESS_START", str(path))
 
 
 @pytest.fixture

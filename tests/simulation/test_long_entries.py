@@ -13,7 +13,6 @@ from tests.simulation.stable import cluster_of
 pytestmark = pytest.mark.logs_errors
 
 
-@pytest.mark.no_cover
 @pytest.mark.parametrize(
     ("seed", "kind", "event"),
     [
