@@ -46,6 +46,9 @@ def run(directory: Path, files: dict[str, str], *options: str) -> tuple[int, lis
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
     command = [sys.executable, "-m", "pytest", "-q", "--import-mode=importlib"]
+    # In its default temporary directory, pytest ends by deleting what earlier runs have
+    # left, which is gigabytes after the slow tests.
+    command.append("--basetemp=base")
     done = subprocess.run(
         [*command, "-p", "tests.conftest", *options],
         cwd=directory,
@@ -93,6 +96,17 @@ def test_in_ci_every_kind_of_skip_is_printed_once_and_fails(tmp_path: Path) -> N
     ]
     expected = [f"SKIPPED {skip} (NOT ALLOWED)" for skip in skips]
     assert run(tmp_path, EVERY_KIND, "--fail-on-skip", "-n", "2") == (1, expected)
+
+
+@pytest.mark.slow
+def test_the_files_of_other_runs_are_left_alone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shared = tmp_path / "shared"
+    shared.mkdir()
+    monkeypatch.setenv("PYTEST_DEBUG_TEMPROOT", str(shared))
+    assert run(tmp_path / "project", {}, "-n", "1") == (0, [])
+    assert list(shared.iterdir()) == []
 
 
 @pytest.mark.slow

@@ -98,14 +98,18 @@ def simulate(tree: Path, mutant: Mutant) -> str:
 
 def test(tree: Path, mutant: Mutant) -> str:
     """The test that detects it, as text; empty if none does."""
-    status, output = run(
-        tree,
-        TESTS_SECONDS,
-        *("pytest", "-x", "-q", "--no-header", "-p", "no:randomly"),
-        # Explaining a failure can take minutes and gigabytes if it prints a member.
-        *("--assert=plain", "--tb=no"),
-        *mutant.tests.split(),
-    )
+    # In its default temporary directory, pytest would spend part of the time limit on
+    # deleting what other runs have left.
+    with tempfile.TemporaryDirectory() as place:
+        status, output = run(
+            tree,
+            TESTS_SECONDS,
+            *("pytest", "-x", "-q", "--no-header", "-p", "no:randomly"),
+            f"--basetemp={place}",
+            # Explaining a failure can take minutes and gigabytes if it prints a member.
+            *("--assert=plain", "--tb=no"),
+            *mutant.tests.split(),
+        )
     failed = [line for line in output.splitlines() if line.startswith("FAILED")]
     if status == 1 and failed:
         return failed[0].removeprefix("FAILED ").split(" - ")[0]
