@@ -4,6 +4,7 @@ import json
 from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from importlib import import_module
+from io import BytesIO
 from threading import Thread
 
 import pytest
@@ -14,9 +15,12 @@ from kvdb.backup.storage.destination import open_storage
 from kvdb.backup.writer import Writer
 from kvdb.client.network.exchange import HTTPRequest
 from kvdb.node.backup.destination import BackupFailed
+from kvdb.offline.restore import NewCluster
 from kvdb.store.commands import Put
+from kvdb.transfer.key_source import SourceKey
 from tests.backup.memory import MemoryStorage
 from tests.backup.shipped import OWNER, Shipped, restored, state_of
+from tests.support.local_database import LocalDatabase
 
 
 def former(name):
@@ -51,6 +55,36 @@ def test_a_continuous_backup_is_opened_and_verified_by_its_url(tmp_path, capsys)
         assert state_of(store) == state_of(cluster.store)
     assert former("cli.snapshot_continuous.verify_url")(url, True) == 0
     assert json.loads(capsys.readouterr().out)["problems"] == []
+
+
+def test_a_continuous_backup_is_restored_by_its_url(tmp_path, capsys):
+    url, directory = (tmp_path / "backup").as_uri(), tmp_path / "data"
+    cluster = Shipped(open_storage(url, {}))
+    cluster.puts(2)
+    cluster.full()
+    cluster.puts(3)
+    revision = cluster.store.revision - 1
+    new = NewCluster(members={1: "http://db1:2380"})
+    restore = former("cli.snapshot_continuous.restore_url")
+    restore(url, str(directory), 1, new, revision, None, True)
+    result = json.loads(capsys.readouterr().out)
+    assert result["restored_revision"] == revision
+    assert result["data_dir"] == str(directory)
+    assert any(directory.iterdir())
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_file_of_etcd_yields_the_keys_of_a_prefix():
+    database = LocalDatabase()
+    for key in (b"/a/2", b"/b", b"/a/1"):
+        database.write(Put(key, b"v"))
+    snapshot = database.open_etcd_snapshot()
+    file = BytesIO(b"".join(snapshot.pieces))
+    snapshot.close()
+    source = former("cli.etcd_file.EtcdFile")("a file", file)
+    [page] = [page async for page in source.pages(b"/a/")]
+    assert (page.revision, page.left) == (database.store.revision, 2)
+    assert list(page.entries) == [SourceKey(k, b"v", False) for k in (b"/a/1", b"/a/2")]
 
 
 class Echo(BaseHTTPRequestHandler):
