@@ -58,7 +58,8 @@ def dump(directory: str, *, show_keys: bool) -> Iterator[Line]:
     as far as it can be read, after items that describe the damage.
 
     @raise DirectoryInUse: a member uses the directory.
-    @raise EngineError: the store cannot be read.
+    @raise EngineError: the store cannot be read; or, after the last item, damage may
+        have cost records of the store or entries that it has not applied.
     @raise PartsDiffer: the store belongs to another log.
     @raise UnusableDirectory: the path is not a data directory, or has no store.
     """
@@ -78,6 +79,11 @@ def dump(directory: str, *, show_keys: bool) -> Iterator[Line]:
         store, stored = remains.store, remains.store.applied_index
         apply_until(remains.log, store, remains.committed)
         yield from _store_lines(store, stored, show_keys)
+        if remains.lost_kinds or remains.has_lost_entries:
+            raise EngineError(
+                f"{directory} is damaged, and the dump lacks the data that cannot be"
+                " read: run kvdbctl fsck on it for the causes and remedies"
+            )
 
 
 def _log_lines(log: WriteAheadLog, show_keys: bool) -> Iterator[Line]:

@@ -69,7 +69,8 @@ class Remains:
     @ivar last: the last entry that is in the store or can be applied to it.
     @ivar lacks_log: whether the store has entries that are missing in the log, although
         no snapshot was installed.
-    @ivar may_lack_entries: whether the member may have had entries after `last`.
+    @ivar has_lost_entries: whether damage may have cost entries after `last`.  The torn
+        end that a crash leaves in a log is no damage.
     @ivar last_account_change: the last entry that is seen to change users or roles,
         if it is after `last`; otherwise 0.
     @ivar lost_kinds: the kinds of records of which some may be in bad blocks.
@@ -85,7 +86,7 @@ class Remains:
     identity: WalIdentity = field(init=False)
     last: int = 0
     lacks_log: bool = False
-    may_lack_entries: bool = False
+    has_lost_entries: bool = False
     last_account_change: int = 0
 
     @property
@@ -94,6 +95,11 @@ class Remains:
         if self.last == self.store.applied_index:
             return self.last
         return min(self.last, committed_index(self.log, self.store))
+
+    @property
+    def may_lack_entries(self) -> bool:
+        """Whether the member may have had entries after `last`."""
+        return self.has_lost_entries or self.log.repaired is not None
 
     @property
     def has_lost_records(self) -> bool:
@@ -153,7 +159,7 @@ def read_remains(directory: str) -> Iterator[Remains]:
             damage.append(_describe_blocks(path, found))
         _open_log(stack, directory, found)
         if STATE_KEY in engine.unknown:
-            found.last, found.may_lack_entries = store.applied_index, True
+            found.last, found.has_lost_entries = store.applied_index, True
             damage.append(
                 "the store's revision and its position in the log are lost, so no entry"
                 f" is applied: writes after revision {store.revision}, that of its"
@@ -300,9 +306,4 @@ def _find_last(found: Remains, reader: RescueReader) -> None:
         found.damage.append(f"if the log had entries after {newest}, they are lost")
     elif isinstance(log, SalvagedLog):
         found.damage.append("no entry is lost by this damage")
-    found.may_lack_entries = (
-        found.last < newest
-        or has_lost_end
-        or found.lacks_log
-        or log.repaired is not None
-    )
+    found.has_lost_entries = found.last < newest or has_lost_end or found.lacks_log

@@ -143,6 +143,10 @@ def test_the_log_is_used_up_to_the_first_missing_entry(tmp_path: Path) -> None:
     made = rescue(member)
     assert len(made.keys) == 80
     assert "the entries 82 to 101 are lost" in made.warnings
+    result = run("dump", member)
+    assert status(result) == 1
+    assert result.stdout.splitlines()[-1].startswith("keys count=")
+    assert "the dump lacks" in result.stderr
 
 
 def test_entries_are_not_joined_to_those_that_a_lost_one_replaced(
@@ -168,6 +172,7 @@ def test_an_empty_small_file_loses_nothing(tmp_path: Path, name: str) -> None:
     made = rescue(member)
     assert len(made.keys) == 10
     assert f"{name} is bad" in made.warnings
+    assert status(run("dump", member)) == 0
 
 
 def test_a_refused_start_leaves_the_store_to_be_rescued(tmp_path: Path) -> None:
@@ -194,7 +199,10 @@ def test_a_bad_block_revives_no_older_record(tmp_path: Path) -> None:
     assert len(made.survey.lost_keys) == 2
     assert 155 <= len(made.keys) < 198
     assert made.keys == made.without_lost(states_of(commands)[-1])
-    lost = [one for one in dump(str(member), show_keys=False) if "lost" in one["what"]]
+    result = run("dump", member, "--json")
+    lines = [json.loads(one) for one in result.stdout.splitlines()]
+    assert (status(result), lines[-1]["count"]) == (1, len(made.keys))
+    lost = [one for one in lines if "lost" in one["what"]]
     assert lost == [{"what": "lost_keys", "start_bytes": 5, "end_bytes": 4}] * 2
     result = run(
         "recover", "--data-dir", member, "--skip-damaged", "--dry-run", "--json"
@@ -378,6 +386,8 @@ def test_any_damage_gives_a_real_state_or_a_refusal(
                     path.write_bytes(changed)
                 outcome = outcome_of(member, states)
                 outcomes[outcome] += 1
+                if outcome in ("refused", "named ranges lost"):
+                    assert status(run("dump", member)) != 0, (path, name)
                 if not is_large and "MANIFEST" not in pattern:
                     assert outcome == "all keys", (path, name)
                 if stop == "clean" and pattern == "log/log-*":

@@ -84,6 +84,8 @@ def dump(
     Print the contents of a data directory, one item per line.
 
     Keys are shown by their length, unless --show-keys is given; values always are.
+    A damaged directory is printed as far as it can be read.  The exit status is 1 if
+    data may be lost.
     """
     json_lines = is_json(as_json)
     for one in dumping.dump(_either(directory, data_dir), show_keys=show_keys):
