@@ -5,6 +5,7 @@ from itertools import product
 
 import pytest
 
+from kvdb.client.errors import NotFound
 from kvdb.client.network.addresses import key_path
 from kvdb.client.network.events import MAX_EVENT_BYTES
 from kvdb.client.testing import FakeCluster
@@ -18,13 +19,41 @@ def test_cleaning_a_path_does_not_change_its_key() -> None:
         for parts in product((b"/", b".", b"a", b"%2F"), repeat=length):
             key = b"".join(parts)
             if key not in (b".", b".."):  # they have no slash to encode
-                cleaned = posixpath.normpath(key_path(key)).encode()
+                path = key_path(key).encode()
+                cleaned = posixpath.normpath(path)
+                if path.endswith(b"/"):  # proxies keep it (RFC 3986, section 5.2.4)
+                    cleaned = cleaned.removesuffix(b"/") + b"/"
                 assert key_of(target_path(cleaned), 100) == key
 
 
 @pytest.mark.parametrize("key", ["/", "/a/b", "/a/.b/c..", "/a/.../b", "a/b"])
 def test_other_keys_keep_their_slashes(key: str) -> None:
     assert key_path(key).removeprefix("/_/key/") == key
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "/a/b",
+        "a",
+        "/3",
+        "/_",
+        "/_/kv",
+        "/v3",
+        "/health",
+        "/metrics",
+        "/version",
+        "/livez",
+    ],
+)
+def test_a_final_slash_is_sent_plain_and_belongs_to_the_key(name: str) -> None:
+    cluster, key = FakeCluster(1), name + "/"
+    client = cluster.client()
+    assert key_path(key).endswith(key)
+    cluster.run(client.put(key, b"value"))
+    assert cluster.run(client.get(key)).value == b"value"
+    with pytest.raises(NotFound):
+        cluster.run(client.get(name))
 
 
 @pytest.mark.parametrize("character", ["я", "😀", "\x01", '"'])

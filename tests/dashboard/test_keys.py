@@ -644,6 +644,7 @@ def test_a_late_response_does_not_affect_another_key(node: Process, page: Any) -
     ("key", "path"),
     [
         ("/paths/a/b", "_/kv/paths/a/b"),
+        ("/paths/a/", "_/kv/paths/a/"),
         ("/paths/../b", "_/kv/paths%2F..%2Fb"),
         ("paths//b", "_/key/paths%2F%2Fb"),
         ("/..", "_/key/%2F.."),

@@ -64,13 +64,13 @@ def key_path(key: Key) -> str:
 
     If a key has an empty, `.` or `..` segment, its slashes are encoded, or a proxy that
     cleans paths would address another key.  The slashes of other keys are not, because
-    some proxies refuse `%2F`.
+    some proxies refuse `%2F`.  A final slash begins no segment, since proxies keep it.
 
     @raise TypeError, ValueError: the key is invalid.
     """
     raw = key_of("key", key)
     rest = raw.removeprefix(b"/")
-    if rest and not _FRAGILE_SEGMENTS.isdisjoint(rest.split(b"/")):
+    if rest and not _FRAGILE_SEGMENTS.isdisjoint(rest.removesuffix(b"/").split(b"/")):
         # The keys `/.` and `/..` have no slash to encode but their first.
         if rest == raw or rest in _FRAGILE_SEGMENTS:
             return "/_/key/" + quote_from_bytes(raw, safe="")

@@ -17,7 +17,8 @@ const FOLLOW_MS = 500; // the shortest interval between reads of a key that chan
 function pathOf(key) {
   const rest = key.replace(/^\//, "");
   // Browsers and proxies resolve these segments, but some proxies refuse an encoded slash.
-  const isFragile = rest.split("/").some((segment) => ["", ".", ".."].includes(segment));
+  // They all keep a final slash.
+  const isFragile = rest.replace(/\/$/, "").split("/").some((segment) => ["", ".", ".."].includes(segment));
   const encoded = (text) => (isFragile ? percent(text) : text.split("/").map(percent).join("/"));
   return rest === key || rest === "." || rest === ".." ? "_/key/" + encoded(key) : "_/kv/" + encoded(rest);
 }
