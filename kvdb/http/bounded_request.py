@@ -226,8 +226,8 @@ class BoundedRequest(server.Request):
 
     def _turn_away(self) -> None:
         """
-        If the member is not ready, make the client of this refused request send its
-        next one on a new connection, which a load balancer can lead to another member.
+        If the member is not ready, make the client of this refused request move to a
+        new connection, which a load balancer can lead to another member.
         """
         channel: Any = self.channel
         if not self._disconnected and channel.site.turns_away(self.uri):

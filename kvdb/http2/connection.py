@@ -28,6 +28,8 @@ Rules:
   nothing: the handler decides how long to wait, and a watch waits indefinitely.
 * A connection is idle if it has no streams to serve, and nothing arrives.  What is
   unsent then is dropped with it.
+* The GOAWAY for a refused client waits until the connection is quiet, unless the
+  refusals go on.  Python's h2, and so grpclib and httpx, accept no frame after it.
 """
 
 from __future__ import annotations
@@ -37,6 +39,7 @@ from functools import cached_property
 from itertools import islice
 from typing import Any, Final
 
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -113,6 +116,18 @@ UNREAD_SECONDS: Final = 60.0
 closed, before its connection is closed.  The limit does not apply while a response,
 such as a watch, is still in progress."""
 
+DRAIN_QUIET_SECONDS: Final = 0.15
+"""How long the HTTP/2 connection of a refused client must be without streams before it
+gets GOAWAY.  grpclib and httpx drop responses that they read together with a GOAWAY."""
+
+DRAIN_SECONDS: Final = 2.0
+"""Time from the first refusal on an HTTP/2 connection after which a further refusal is
+followed by GOAWAY at once, even if streams are open."""
+
+DRAINED_SECONDS: Final = 10.0
+"""How long an HTTP/2 connection without streams stays open after the GOAWAY for a
+refusal.  httpx reuses a connection for 5 s, and reads the GOAWAY only after it has
+written its next request, which would fail on a closed socket."""
 
 PING_BYTES: Final = 17
 """Length of a PING frame (RFC 9113, section 6.7)."""
@@ -287,7 +302,7 @@ class ServedStream:
             self.connection.written(0)
 
     def drain(self) -> None:
-        self.connection.drain()
+        self.connection.drain(self.number)
 
     def close(self) -> StreamHandler:
         """
@@ -487,6 +502,10 @@ class HTTP2Connection(Protocol):
     _since = 0.0  # when the connection became idle, full or closing
     refuses: Callable[[bytes], bool] | None = None  # see `kvdb.http.site.Site`
     _acknowledgement = b""  # of a PING, not sent yet
+    _refused_at: float | None = None  # the first refusal, while GOAWAY is pending
+    _goaway_after = 0  # the stream whose response GOAWAY follows at once
+    _quiet_call: IDelayedCall | None = None
+    _is_drained = False  # the last frame was sent, and the client should close
 
     def __init__(self, server: HTTP2Server[HTTP2Connection]) -> None:
         self.server = server
@@ -494,7 +513,7 @@ class HTTP2Connection(Protocol):
         self.streams: dict[int, ServedStream] = {}
         self.full_streams: dict[ServedStream, None] = {}
         self.ended_early: dict[int, None] = {}
-        self._is_draining = False
+        self._has_sent_goaway = False
 
     def connectionMade(self) -> None:
         """
@@ -525,7 +544,7 @@ class HTTP2Connection(Protocol):
     # Receiving.
 
     def dataReceived(self, data: bytes) -> None:
-        if self.closing:
+        if self.closing or self._is_drained:
             return
         self._has_received = True
         self._dirty = True
@@ -699,10 +718,12 @@ class HTTP2Connection(Protocol):
             self._count_unsent()
         if self.full_streams:
             self._wake_handlers()
-        if engine.is_closed:
+        if engine.is_closed and not self._is_drained:
             if engine.is_flooded:
                 self.server.limit_hits.hit(Limit.HTTP2_FRAMES)
             self._close()
+        elif self._refused_at is not None:
+            self._continue_drain()
 
     def _delay_ping_reply(self, data: bytes) -> bytes:
         """
@@ -827,22 +848,59 @@ class HTTP2Connection(Protocol):
         self.go_away()
         self._close()
 
-    def drain(self) -> None:
+    def drain(self, number: int) -> None:
         """
-        Ask the client, once, to open no further streams on this connection.  The client
-        closes the connection after its last stream, or else the idle timeout does.
+        Arrange for a GOAWAY, because the request on stream `number` is being refused.
         """
-        if not self._is_draining:
-            self._is_draining = True
+        if self._has_sent_goaway or self._goaway_after:
+            return
+        now = self.server.clock.seconds()
+        if self._refused_at is None:
+            self._refused_at = now
+        elif now - self._refused_at >= DRAIN_SECONDS:
+            self._goaway_after = number
+
+    def _continue_drain(self) -> None:
+        """After a flush, send the pending GOAWAY or restart the wait for quiet."""
+        self._cancel_quiet_call()
+        if self._full or self.closing:
+            return
+        number = self._goaway_after
+        if number and number not in self.streams and not self.engine.unsent(number):
+            self._send_away()
+        elif not self.busy:
+            self._quiet_call = self.server.clock.callLater(
+                DRAIN_QUIET_SECONDS, self._send_away
+            )
+
+    def _cancel_quiet_call(self) -> None:
+        call, self._quiet_call = self._quiet_call, None
+        if call is not None and call.active():
+            call.cancel()
+
+    def _send_away(self) -> None:
+        """Send a refused client its GOAWAY, and let its open streams go on."""
+        self._refused_at, self._has_sent_goaway = None, True
+        self.acknowledge()  # or the reply to a PING would follow the GOAWAY
+        if self.busy:
             self.engine.announce_goaway()
-            self.written(0)
+        else:
+            # Only if GOAWAY names the last stream does httpx repeat its next request on
+            # a new connection, instead of failing it.
+            self.engine.goaway()
+            self._is_drained = True
+        self._flush()
 
     def go_away(self) -> None:
         """
         Send GOAWAY so that the client sends no new requests, and ask the handlers of
         open-ended streams, such as watches, to end them.
         """
-        if not self.closing:
+        self._refused_at, self._has_sent_goaway = None, True
+        self._cancel_quiet_call()
+        if self._is_drained:
+            self._close()
+        elif not self.closing:
             self.engine.goaway()
             for stream in list(self.streams.values()):
                 if stream.number in self.streams:  # no earlier handler has ended it
@@ -866,6 +924,7 @@ class HTTP2Connection(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.closing = True
         self._unprocessed = b""
+        self._cancel_quiet_call()
         self.server.forget(self)
         for stream in list(self.streams.values()):
             if stream.number in self.streams:  # no earlier handler has ended it
@@ -893,6 +952,8 @@ class HTTP2Connection(Protocol):
             self._since = now
         else:
             longest = UNREAD_SECONDS if self.unsent else self.server.idle_seconds
+            if self._is_drained:
+                longest = min(longest, DRAINED_SECONDS)
             if now - self._since >= longest:
                 if self.unsent:
                     self.server.limit_hits.hit(Limit.UNREAD_TIME)

@@ -164,8 +164,8 @@ class Stream(Protocol):
 
     def drain(self) -> None:
         """
-        Send GOAWAY, so that the client opens its next streams on a new connection.
-        Streams that the client has already opened go on.
+        Make the client move to a new connection; call this before refusing its request.
+        GOAWAY is sent once no stream is open, or after a later refusal.
         """
 
     def pause(self) -> None:

@@ -277,7 +277,7 @@ class StreamChannel:
         return deferLater(self.site.turns.clock, 0)
 
     def drain(self) -> None:
-        """Make the client send its next requests on a new connection."""
+        """Make the client move to a new connection."""
         self._stream.drain()
 
     def writeHeaders(

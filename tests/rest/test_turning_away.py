@@ -7,6 +7,7 @@ from kvdb.database import NoSpace, Unavailable
 from kvdb.etcd.messages import PutRequest, WatchRequest
 from kvdb.etcd.transports.framing import frame
 from kvdb.health import Condition
+from kvdb.http2.connection import DRAIN_QUIET_SECONDS, DRAIN_SECONDS, DRAINED_SECONDS
 from kvdb.rest.context import RestSettings
 from tests.http2.memory import Client, Response, Server, Wire
 from tests.support.local_database import Conversation
@@ -129,7 +130,23 @@ def test_refusals_over_http_2(call, conditions, error, ends):
     refuse(client.server, conditions, error)
     assert client.ask(*call).ended
     assert client.ask(*call).ended
-    assert client.goaways == [ALL_STREAMS] * ends
+    assert not client.goaways
+    client.server.clock.advance(DRAIN_QUIET_SECONDS)
+    assert client.exchange().goaways == [max(client.responses)] * ends
+    assert not client.closed
+    client.server.pass_time(DRAINED_SECONDS + 2)
+    assert client.exchange().closed == ends
+
+
+@pytest.mark.parametrize("seconds", [0, 1], ids=["before GOAWAY", "after GOAWAY"])
+def test_a_refused_client_does_not_delay_a_stop(seconds):
+    client = DrainedClient(Server(None)).exchange()
+    refuse(client.server, [Condition.DISK_HUNG])
+    client.ask(*GRPC_PUT)
+    client.server.pass_time(seconds)
+    client.server.http2.stop()
+    assert client.exchange().closed
+    assert client.goaways == [1]
 
 
 def test_streams_go_on_after_goaway():
@@ -141,6 +158,9 @@ def test_streams_go_on_after_goaway():
         client.ask("POST", "/etcdserverpb.Watch/Watch", frame(create), GRPC, False),
     ]
     refuse(server, [Condition.DISK_HUNG])
+    client.ask(*GRPC_PUT)
+    server.pass_time(DRAIN_SECONDS)
+    assert not client.exchange().goaways
     client.ask(*GRPC_PUT)
     assert client.goaways == [ALL_STREAMS]
 

@@ -376,7 +376,6 @@ class _Call:
         """
         if not self._ended:
             if error.code in _REFUSALS and self._grpc.turns_away():
-                # GOAWAY comes first, so that a retry does not use this connection.
                 self._stream.drain()
             self._send_error(error)
             self._record.note_error(error, self._responded)
