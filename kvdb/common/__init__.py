@@ -15,6 +15,7 @@ client's wheel contains them too.
     immediate_write  sends short messages without waiting for the reactor
     lanes            shares the reactor's time among kinds of work
     manual           how messages refer to a page of the manual
+    option_names     renames the options in messages, for `kvdb etcd`
     portable         calls that only Linux has, with fallbacks for other systems
     recorded_times   maps a time to a revision, or finds that it is ambiguous
     shared_pool      a pool that one leaking client cannot empty for the others

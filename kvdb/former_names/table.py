@@ -261,6 +261,9 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "MACHINE_USER": "kvdb.deploy.machine_users:MACHINE_USER"
     },
     "kvdb.server.config.config_file": {"LISTS": "kvdb.server.config.options:LISTS"},
+    "kvdb.server.config.settings": {
+        "with_option_names": "kvdb.common.option_names:with_option_names"
+    },
     "kvdb.server.preflight": {
         "RESERVED_FILES": "kvdb.server.open_files:RESERVED_FILES"
     },

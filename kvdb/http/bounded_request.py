@@ -20,6 +20,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.web import server
 
+from kvdb.common.option_names import USUAL_NAMES, OptionNames
 from kvdb.http.body_limit import BodyLimit
 from kvdb.http.responses import Problem, send
 from kvdb.http.web_pages import Origins
@@ -103,6 +104,7 @@ class BoundedRequest(server.Request):
         clock: IReactorTime,
         origins: Origins,
         refused: Callable[[Any, Problem], None] = lambda request, problem: None,
+        option_names: OptionNames = USUAL_NAMES,
         **kwargs: Any,
     ) -> None:
         """
@@ -111,11 +113,13 @@ class BoundedRequest(server.Request):
         @param body_limit: returns the limit for a request's method and target.
         @param origins: the origins whose web pages may read the response.
         @param refused: called with a request that is refused before it is routed.
+        @param option_names: what the hint of such a refusal calls the server's options.
         """
         super().__init__(*args, **kwargs)
         self._body_limit_of = body_limit
         self._origins = origins
         self._refused = refused
+        self._option_names = option_names
         self.begun = clock.seconds()
 
     def getRequestHostname(self) -> bytes:
@@ -278,5 +282,5 @@ class BoundedRequest(server.Request):
         channel: Any = self.channel
         channel.site.limit_hits.hit(problem.limit)
         self._refused(self, problem)
-        self.write(send(self, problem.response()))
+        self.write(send(self, problem.response(self._option_names)))
         self.finish()

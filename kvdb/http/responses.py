@@ -22,6 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.server import Request
 
+from kvdb.common.option_names import USUAL_NAMES, OptionNames, with_option_names
 from kvdb.database import (
     CompactedRevision,
     DatabaseError,
@@ -129,7 +130,7 @@ class Problem(Exception):
         self.more = more or {}
         self.headers = dict(headers or {})
 
-    def response(self) -> Response:
+    def response(self, option_names: OptionNames = USUAL_NAMES) -> Response:
         """Return this error as an `application/problem+json` response."""
         value = {
             "type": "about:blank",
@@ -139,7 +140,7 @@ class Problem(Exception):
             **self.more,
         }
         if self.hint:
-            value["hint"] = self.hint
+            value["hint"] = with_option_names(self.hint, option_names)
         body = _JSON.encode(value).encode() + b"\n"
         return Response(
             self.status, body, {b"content-type": PROBLEM_TYPE, **self.headers}
@@ -185,14 +186,18 @@ def _drop_frames(error: BaseException | None) -> None:
         error = error.__context__
 
 
-def response_to(failure: Failure, limit_hits: LimitHits) -> Response:
+def response_to(
+    failure: Failure, limit_hits: LimitHits, option_names: OptionNames = USUAL_NAMES
+) -> Response:
     """Return the `error_response` for a request that ended with `failure`."""
     assert failure.value is not None, "a failure without its exception"
     error, failure.tb = failure.value.with_traceback(failure.tb), None
-    return error_response(error, limit_hits)
+    return error_response(error, limit_hits, option_names)
 
 
-def error_response(error: BaseException, limit_hits: LimitHits) -> Response:
+def error_response(
+    error: BaseException, limit_hits: LimitHits, option_names: OptionNames = USUAL_NAMES
+) -> Response:
     """
     Return the HTTP error response for a request that ended with `error`.  If it failed
     by exceeding one of the server's limits, count that in `limit_hits`.
@@ -200,7 +205,8 @@ def error_response(error: BaseException, limit_hits: LimitHits) -> Response:
     if isinstance(error, Problem | DatabaseError):
         _drop_frames(error)
         limit_hits.hit(error.limit)
-        return (error if isinstance(error, Problem) else problem_of(error)).response()
+        problem = error if isinstance(error, Problem) else problem_of(error)
+        return problem.response(option_names)
     if isinstance(error, CancelledError):
         _drop_frames(error)
         return Response(499)  # the client has closed the connection

@@ -28,6 +28,7 @@ from typing import Final, Protocol
 
 from attrs import field, frozen
 
+from kvdb.common.escaping import shell_word
 from kvdb.peer.addresses import MAX_URL_BYTES, parse_peer_url
 from kvdb.peer.framing import ProtocolError
 from kvdb.raft.messages import APPLY_THREAD, NO_NODE
@@ -50,7 +51,7 @@ MAX_REFUSAL_BYTES: Final = 1024
 
 NOT_A_PEER_TEXT: Final = (
     b"This is the port on which the members of a kvdb cluster talk to each"
-    b" other. Clients use this node's HTTP port (its --port option).\n"
+    b" other. Clients use this node's HTTP port, that of its client URL.\n"
 )
 
 NOT_A_PEER_RESPONSE: Final = (
@@ -356,8 +357,8 @@ def _removed_member(peer: MemberIdentity) -> Refusal:
     return Refusal(
         RefusalCode.REMOVED_MEMBER,
         f"member {peer.node_id} was removed from the cluster, and ids are not reused:"
-        f" to add it again, use a new id (POST /ID with the body {peer.url}) and start"
-        " it with that --id, --join and an empty --data-dir",
+        f" to add it again, run kvdbctl member add {shell_word(peer.url)}, and start"
+        " it as that command says, with --join and an empty --data-dir",
     )
 
 

@@ -18,6 +18,7 @@ The HTTP API.  Begin with `endpoints`, and then read `dispatch` and `handlers/ke
     parsing, json_bodies paths, queries, headers and bodies
     body_limits          the longest body of each endpoint
     refusals             the errors for refused commands
+    etcd_v2              tells programs for etcd's v2 API that it is not served
     actions              describes requests for the audit log and `top`
     handlers/            one module for each group of endpoints
     openapi/             the OpenAPI description

@@ -14,6 +14,7 @@ from attrs import field, frozen
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.activity.activity import Activity
+from kvdb.common.option_names import OptionNames
 from kvdb.dashboard.resource import Dashboard
 from kvdb.database import Change, Completion, Database
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_OPERATIONS, MAX_REQUEST_BYTES
@@ -63,6 +64,8 @@ class RestSettings:
     @ivar has_probes: whether `/livez` and `/readyz` are health checks, and not keys.
     @ivar restricts_hosts: returns whether `hosts` applies to connections that were
         accepted at a given local address.
+    @ivar refuses_v2: whether a write of etcd's v2 API is refused, and not stored.
+    @ivar option_names: what hints, warnings and alarms call the member's options.
     """
 
     max_key_bytes: int = DEFAULT_MAX_KEY_BYTES
@@ -79,6 +82,8 @@ class RestSettings:
     etcd_version: str = VERSION
     has_probes: bool = False
     restricts_hosts: Callable[[Any], bool] = lambda _: True
+    refuses_v2: bool = False
+    option_names: OptionNames = field(factory=dict, hash=False)
 
 
 @frozen(slots=True, kw_only=True)

@@ -49,6 +49,7 @@ from kvdb.rest.authorization import (
 )
 from kvdb.rest.context import Context
 from kvdb.rest.endpoints import ETCD_ROUTE, KEY_ROUTE, PROBES, Endpoint
+from kvdb.rest.etcd_v2 import with_v2_hint
 from kvdb.rest.handlers import leases
 from kvdb.rest.handlers.forwarded_renewal import renew_at_leader
 from kvdb.rest.handlers.probes import is_etcd_probe
@@ -271,7 +272,10 @@ class Dispatcher:
         dashboard if a browser asked for `/`, and the key of this name is missing, there
         is no leader, or credentials are required.
         """
-        response = error_response(error, self.context.limit_hits)
+        settings = self.context.settings
+        if settings.refuses_v2 and isinstance(error, Problem):
+            error = with_v2_hint(request, error)
+        response = error_response(error, self.context.limit_hits, settings.option_names)
         is_root = request.path == b"/" and not request.args and request.method in READS
         if is_root and response.status in (401, 404, 503):
             wanted = request.headers.get("accept", "").lower()

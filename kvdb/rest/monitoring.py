@@ -11,11 +11,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import field, frozen
 from klein import Klein
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import IReactorTime
 
+from kvdb.common.option_names import OptionNames
 from kvdb.database import Database
 from kvdb.http.body_limit import BodyLimit
 from kvdb.http.bounded_request import BoundedRequest
@@ -50,6 +51,7 @@ class Monitoring:
 
     @ivar check_host: is given the local address and the Host of a request for metrics,
         and raises a `Problem` to refuse it.  Probes may have any Host.
+    @ivar option_names: what the hints of errors call the member's options.
     """
 
     database: Database
@@ -58,11 +60,12 @@ class Monitoring:
     check_host: Callable[[Any, str | None], None]
     turns: Turns
     limit_hits: LimitHits
+    option_names: OptionNames = field(factory=dict, hash=False)
 
     def respond(self, raw: Any) -> Deferred[bytes]:
         """Respond to `raw`, a twisted.web request for a probe or for the metrics."""
         responding: Deferred[Any] = maybeDeferred(self._handle, raw)
-        responding.addErrback(response_to, self.limit_hits)
+        responding.addErrback(response_to, self.limit_hits, self.option_names)
         return responding.addCallback(lambda response: send(raw, uncached(response)))
 
     def _handle(self, raw: Any) -> Any:

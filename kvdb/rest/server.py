@@ -162,6 +162,7 @@ def make_site(
             clock=clock,
             origins=settings.origins,
             refused=api.report_refusal,
+            option_names=settings.option_names,
         ),
         parsePOSTFormSubmission=False,
         timeout=settings.idle_seconds,

@@ -21,6 +21,7 @@ from twisted.internet.error import ReactorNotRunning
 from twisted.internet.interfaces import IProtocolFactory
 from twisted.logger import ILogObserver, Logger, LogLevel
 
+from kvdb.common.option_names import USUAL_NAMES, OptionNames, with_option_names
 from kvdb.http.port import BACKLOG, ImmediateWritePort
 from kvdb.server.logs import events as logs
 from kvdb.server.logs.destinations import Stream
@@ -163,6 +164,8 @@ class RealHost(Machine):
     @param log_observer: writes the log; None if the runner's own observer does.
     @param logs_json: whether the log, and the last message at an exit, are JSON.
     @param namespaces: the release whose log namespaces to use; None for this release.
+    @param option_names: what the last message and the status for systemd call the
+        member's options.
     """
 
     def __init__(
@@ -172,11 +175,13 @@ class RealHost(Machine):
         *,
         logs_json: bool = False,
         namespaces: str | None = None,
+        option_names: OptionNames = USUAL_NAMES,
     ) -> None:
         super().__init__(reactor)
         self._log_observer = log_observer
         self._logs_json = logs_json
         self._namespaces = namespaces
+        self._option_names = option_names
         self._previous_sighup_handler: Any = None
 
     def on_hangup(self, work: Callable[[], None]) -> None:
@@ -228,6 +233,7 @@ class RealHost(Machine):
             errors.write(self._last_line(why, level))
 
     def _last_line(self, why: str, level: Any) -> str:
+        why = with_option_names(why, self._option_names)
         if not self._logs_json:
             return f"kvdb: {why}\n"
         return logs.json_line(
@@ -247,7 +253,7 @@ class RealHost(Machine):
             pass  # already stopping
 
     def notify(self, state: str) -> None:
-        notify(state)
+        notify(with_option_names(state, self._option_names))
 
     def close(self) -> None:
         super().close()

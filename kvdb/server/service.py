@@ -40,6 +40,7 @@ from twisted.python.failure import Failure
 
 from kvdb.backup.member_notes import NoteFiles
 from kvdb.common.escaping import shell_word
+from kvdb.common.option_names import with_option_names
 from kvdb.database import NodeStatus
 from kvdb.http.site import Site
 from kvdb.http.web_pages import Origins
@@ -58,7 +59,7 @@ from kvdb.server.backup_threads import open_destination
 from kvdb.server.config.cluster_option import cluster_warnings, peer_url_warnings
 from kvdb.server.config.listen_urls import Listener, advertised_url
 from kvdb.server.config.options import Options
-from kvdb.server.config.settings import Settings, with_option_names
+from kvdb.server.config.settings import Settings
 from kvdb.server.host import Host, RealHost
 from kvdb.server.join_service import JoinService
 from kvdb.server.listeners import Listeners
@@ -305,9 +306,8 @@ class NodeService(Service):
             for member in replica.store.members.values()
             if member.id != node.identity.node_id
         ]
-        settings = self._settings
-        for warning in (*self._security.warnings(other_urls), *settings.warnings()):
-            yield with_option_names(warning, settings.option_names)
+        yield from self._security.warnings(other_urls)
+        yield from self._settings.warnings()
         yield from self._audit.warnings()
 
     @inlineCallbacks
@@ -378,6 +378,8 @@ class HTTPService(Service):
             etcd_version=settings.etcd_version,
             strict_version=settings.strict_version,
             origins=Origins(settings.allowed_origins),
+            refuses_v2=settings.is_started_as_etcd,
+            option_names=settings.option_names,
         )
         peers = self._node_service.peers
         assert peers is not None, "the node has its connections"
@@ -419,6 +421,7 @@ class HTTPService(Service):
                 probes.check_host,
                 self.site.turns,
                 self.site.limit_hits,
+                settings.option_names,
             )
             site = make_monitoring_site(monitoring)
             self._servers.append((probes, site))
@@ -549,8 +552,7 @@ class Kvdb(MultiService):
         try:
             yield
         except FATAL as error:
-            why = with_option_names(str(error), self._settings.option_names)
-            self._host.stop(why, 1)
+            self._host.stop(str(error), 1)
         except OSError as error:
             if error.filename is None:
                 raise
@@ -657,7 +659,7 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
     try:
         settings = check(settings, _owner(options))
     except StartupError as error:
-        notify(status_line(str(error)))
+        notify(status_line(with_option_names(str(error), settings.option_names)))
         raise SystemExit(f"kvdb: {error}") from None
     process_log = logs.set_up(
         options.parent,
@@ -665,12 +667,14 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
         options["log-level"],
         reactor,
         options["log-namespaces"],
+        settings.option_names,
     )
     host = RealHost(
         reactor,
         None if process_log is None else process_log.observer,
         logs_json=options["log-format"] == logs.JSON,
         namespaces=options["log-namespaces"],
+        option_names=settings.option_names,
     )
     kvdb = Kvdb(settings, host, process_log)
     if is_managed():

@@ -92,6 +92,8 @@ def test_members_join_as_etcdctl_says_also_after_a_removal(link):
     until(lambda: not members()[1].get("isLearner"), "the new member votes")
     link.etcdctl(clients[0], "member", "remove", f"{members()[1]['ID']:x}")
     assert removed.process.wait(PATIENCE) == 0
+    assert f"etcdctl member add NAME --peer-urls {peers[1]}" in removed.log
+    assert not re.search("--id|--join|kvdbctl member add", removed.log)
     third, variables = add(2)
     assert [one["peerURLs"] for one in members()] == [[peers[0]], [peers[2]]]
 
@@ -151,6 +153,8 @@ def test_only_a_member_with_a_majority_of_its_own_cluster_is_ready(link):
         assert systemd.recv(4096).startswith(b"STATUS=")
         until(lambda: " of cluster " in first.log, "the stranger is refused")
         assert READY_LINE not in first.log + stranger.log
+        until(lambda: "a wrong --initial-cluster " in first.log, "there is advice")
+        assert not re.search("--(id|join|cluster)", first.log + stranger.log)
         stranger.stop()
         start(1, "blue")
         until(lambda: systemd.recv(4096) == b"READY=1", "systemd is notified")
@@ -216,3 +220,14 @@ def test_errors_name_the_flags_of_etcd(link):
         assert message in output
         assert "Traceback" not in output
     assert link.run("kvdb", "etcd", "--version") == link.run("etcd", "-version")
+
+
+def test_responses_are_meant_for_users_of_etcd(link):
+    client, peer, metrics = urls(3)
+    flags = "--unsafe-no-fsync", f"--listen-metrics-urls={metrics}"
+    link.start(*listening(client, peer), *flags, KVDB_MAX_VALUE_BYTES="99").wait_ready()
+    assert b"(--unsafe-no-fsync)" in ask("GET", f"{client}/_/status").body
+    assert b"KVDB_MAX_VALUE_BYTES" in ask("PUT", f"{client}/k", bytes(100)).body
+    for url in (f"{client}/k", f"{metrics}/metrics"):
+        assert b"--host-whitelist" in ask("GET", url, None, {"Host": "other"}).body
+    assert ask("PUT", f"{client}/v2/keys/lock", b"value=a").status == 404

@@ -136,7 +136,7 @@ class Refusals(SynchronousTestCase):
         self.assertTrue(head.startswith(b"HTTP/1.1 400 Bad Request\r\n"))
         self.assertIn(b"Content-Length: %d\r\n" % len(text), head)
         self.assertEqual(text.count(b"\n"), 1)
-        self.assertIn(b"--port", text)
+        self.assertIn(b"client URL", text)
 
 
 class Versions(SynchronousTestCase):
@@ -251,7 +251,7 @@ class Admission(SynchronousTestCase):
             hello = evolve(HELLO, identity=evolve(PEER, cluster_id=cluster_id))
             refusal = self.judge(hello, instances={}, removed=frozenset({2}))
             self.assert_refused(
-                refusal, RefusalCode.REMOVED_MEMBER, "removed", "--join", "POST /ID"
+                refusal, RefusalCode.REMOVED_MEMBER, "removed", "--join", "member add"
             )
 
     def test_another_data_directory_is_refused_with_instructions(self) -> None:

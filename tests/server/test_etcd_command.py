@@ -10,8 +10,8 @@ import subprocess
 
 import pytest
 
+from kvdb.common.option_names import with_option_names
 from kvdb.server.config.options import Options
-from kvdb.server.config.settings import with_option_names
 from kvdb.server.etcd_command import main
 from kvdb.server.etcd_command.flags import (
     FlagError,
@@ -410,6 +410,45 @@ def test_messages_name_what_the_user_can_set():
         "--data-dir: /a--tick; --heartbeat-interval, --initial-cluster,"
         " KVDB_ACCESS_FILE, kvdbctl --other"
     )
+
+
+@pytest.mark.parametrize(
+    ("text", "renamed"),
+    [
+        ("another's --id (--port)", "another's --name (--listen-client-urls)"),
+        ("STATUS=--cluster: no", "STATUS=--initial-cluster: no"),
+        ("the user '--join' at /--id", "the user '--join' at /--id"),
+        (
+            "run kvdbctl recover --id 1 --cluster 1=http://a.b:1, or use --join",
+            "run kvdbctl recover --id 1 --cluster 1=http://a.b:1, or use"
+            " --initial-cluster-state existing",
+        ),
+        (
+            "run: kvdbctl member add 'http://[::1]:1'",
+            "run: etcdctl member add NAME --peer-urls 'http://[::1]:1'",
+        ),
+    ],
+)
+def test_only_advice_on_the_member_itself_is_renamed(text, renamed):
+    assert with_option_names(text, translated().option_names) == renamed
+
+
+@pytest.mark.parametrize(
+    "local",
+    ["127.0.0.1", "127.0.1.1", "[::1]", "LocalHost.", "a.localhost", "ip6-localhost"],
+)
+@pytest.mark.parametrize("other", ["192.0.2.1", "[2001:db8::1]", "localhost.example"])
+def test_a_url_that_others_can_reach_is_advertised(local, other):
+    def advertised(*hosts):
+        urls = ", ".join(f"http://{host}:1" for host in hosts)
+        result = translated(ETCD_ADVERTISE_CLIENT_URLS=urls)
+        url = result.options["advertise-client-url"]
+        assert url in result.warnings[0]
+        return url
+
+    assert advertised(local, other, "a") == f"http://{other}:1"
+    assert advertised(other, local) == f"http://{other}:1"
+    assert advertised(local, "localhost") == f"http://{local}:1"
 
 
 def test_version_and_help_as_programs_read_them(capsys):

@@ -16,6 +16,7 @@ from kvdb.http.responses import Problem, Response
 from kvdb.http.tasks import Stepwise
 from kvdb.http.turns import TURN_SECONDS, Steps
 from kvdb.rest.context import Context
+from kvdb.rest.etcd_v2 import refuse_v2_write
 from kvdb.rest.handlers.leases import check_leases, grant, id_for
 from kvdb.rest.parsing import (
     condition_of,
@@ -147,6 +148,8 @@ def put(context: Context, request: ApiRequest) -> Steps[Response]:
     condition = condition_of(headers.get(IF_MATCH), headers.get(IF_NONE_MATCH))
     token = idempotency_key_of(headers.get(IDEMPOTENCY_KEY))
     value = yield request.read()
+    if context.settings.refuses_v2:
+        refuse_v2_write(request, value)
     if lease:
         yield from check_leases.steps(context, request, lease)
     command = Put(key, value, condition, token, lease)

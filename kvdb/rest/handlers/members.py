@@ -9,6 +9,7 @@ from typing import Final
 from attrs import asdict
 from twisted.internet.defer import Deferred, inlineCallbacks
 
+from kvdb.common.option_names import with_option_names
 from kvdb.common.version import __version__
 from kvdb.database import UnknownMember
 from kvdb.etcd.version import cluster_version
@@ -204,6 +205,9 @@ def status(context: Context, request: ApiRequest) -> Response:
     pools = context.pools()
     fields["pools"] = {limit.label: asdict(use) for limit, use in pools.items()}
     fields["warnings"] = [*status.warnings, *pool_warnings(pools)]
+    names = context.settings.option_names
+    for kind in ("alarms", "warnings"):
+        fields[kind] = [with_option_names(text, names) for text in fields[kind]]
     return json_response(200, fields, _leader_header(status.leader))
 
 

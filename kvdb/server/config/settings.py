@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from attrs import field, frozen
 
+from kvdb.common.option_names import OptionNames
 from kvdb.common.shared_pool import usual_reserve
 from kvdb.etcd.backend import MAX_OPERATIONS, MAX_REQUEST_BYTES
 from kvdb.etcd.version import VERSION
+from kvdb.former_names import keep_former_names
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.node.settings import NodeSettings
 from kvdb.server.config.listen_urls import Listener
 from kvdb.tls.settings import TLSFiles
-
-
-def with_option_names(text: str, names: Mapping[str, str]) -> str:
-    """Replace each `--option` in a message with its entry in `names`, if it has one."""
-    return re.sub(r"(?<![\w/-])--([a-z-]+)", lambda m: names.get(m[1], m[0]), text)
 
 
 @frozen(slots=True, kw_only=True)
@@ -40,7 +36,8 @@ class Settings:
         the peer URL.
     @ivar cluster_token: distinguishes new clusters that have the same peer URLs.
     @ivar is_started_as_etcd: whether `kvdb etcd` runs the member.  That command tells
-        systemd when the member is ready, and expects outdated peer URLs in its flags.
+        systemd when the member is ready, expects outdated peer URLs in its flags, and
+        refuses the writes of etcd's v2 API.
     @ivar option_names: what messages call each option, if not `--` and its name.
     @ivar advertise_client_url: where clients reach this member; None for where it
         listens.
@@ -100,7 +97,7 @@ class Settings:
     audit_log: str | None = None
     token_ttl: float = 0.0
     is_started_as_etcd: bool = False
-    option_names: Mapping[str, str] = field(factory=dict)
+    option_names: OptionNames = field(factory=dict)
 
     def peer_listen_address(self, host: str, port: int) -> tuple[str, int]:
         """Return where to listen for members, given the peer URL's host and port."""
@@ -155,3 +152,6 @@ class Settings:
     def peer_url(self) -> str:
         """This member's peer URL according to `--peer-url` or `--cluster`."""
         return self.own_peer_url or self.cluster[self.node_id]
+
+
+keep_former_names(__name__)

@@ -16,9 +16,10 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.usage import UsageError
 
+from kvdb.common.option_names import with_option_names
 from kvdb.server import foreground, systemd
 from kvdb.server.config.options import Options
-from kvdb.server.config.settings import Settings, with_option_names
+from kvdb.server.config.settings import Settings
 from kvdb.server.etcd_command.peer_flags import scheme_problem
 from kvdb.server.etcd_command.translation import Translation
 from kvdb.server.preflight import StartupError
@@ -51,8 +52,7 @@ class TranslatedOptions(Options):
 
     def warnings(self) -> Iterator[str]:
         yield from self._translation.warnings
-        for warning in super().warnings():
-            yield with_option_names(warning, self._translation.option_names)
+        yield from super().warnings()
 
     def settings(self) -> Settings:
         settings = super().settings()

@@ -8,15 +8,17 @@ over etcd's default.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from attrs import frozen
 from twisted.python.usage import UsageError
 
+from kvdb.common.option_names import ADD_MEMBER
 from kvdb.common.saved_text import typed_path
 from kvdb.etcd.backend import MAX_ALL_OPERATIONS
-from kvdb.server.config.listen_urls import is_unspecified
+from kvdb.server.config.listen_urls import is_loopback, is_unspecified
 from kvdb.server.config.option_sources import OptionSources, variable_name
 from kvdb.server.config.options import Options
 from kvdb.server.etcd_command.flags import (
@@ -70,6 +72,11 @@ _ETCD_DEFAULTS: Final[Mapping[str, str | bool]] = {
 
 _LOG_LEVELS: Final = dict.fromkeys(("dpanic", "panic", "fatal"), "critical")
 """kvdb's names for those of etcd's log levels that it does not have."""
+
+_LOOPBACK_NAME: Final = re.compile(
+    r".+\.localhost|localhost[46]?(\.localdomain[46]?)?|ip6-(localhost|loopback)"
+)
+"""The names of the loopback interface in RFC 6761 and in the usual /etc/hosts."""
 
 _ETCD_TOKEN_SECONDS: Final = 300
 """The lifetime of etcd's tokens, of either kind, unless another one is given."""
@@ -145,7 +152,7 @@ def translate(
         has_peer_tls=peers.listener.has_tls,
         certificate_is_login="trusted-ca-file" not in flags
         or _is_on(flags, "client-cert-auth"),
-        option_names=_option_names(set(own) - set(options)),
+        option_names=_option_names(set(own) - set(options) - set(flags)),
     )
 
 
@@ -159,7 +166,13 @@ def _option_names(from_variables: set[str]) -> dict[str, str]:
     names = {name: variable_name(name) for name in _KVDB_OPTIONS}
     for flag in reversed(list(ETCD_FLAGS)):  # the first flag for an option wins
         names |= dict.fromkeys(set(_options_of(flag)) - from_variables, f"--{flag}")
+    # No flag sets these options, but one does their job.
+    for option, flag in (("id", "--name"), ("port", "--listen-client-urls")):
+        if option not in from_variables:
+            names[option] = flag
     return names | {
+        # kvdbctl would print a command line with kvdb's options.
+        ADD_MEMBER: "etcdctl member add NAME --peer-urls",
         "join": "--initial-cluster-state existing",
         "listen-host": "--listen-client-urls with the host",
     }
@@ -219,11 +232,19 @@ def _client_urls(flags: Mapping[str, Given], warn: Callable[[str], None]) -> Val
             and not is_unspecified(read_url(url)[1])
             and read_url(url)[2] != "0"
         ]
+        # Clients such as Patroni replace their endpoints with the advertised URLs.
+        usable.sort(key=_is_local_url)
         if usable:
             options["advertise-client-url"] = usable[0]
         if len(usable) > 1:
-            warn(f"{given.origin}: only the first URL is advertised")
+            warn(f"{given.origin}: only {usable[0]} is advertised")
     return options
+
+
+def _is_local_url(url: str) -> bool:
+    """Whether `url` leads every client to the client's own machine."""
+    host = read_url(url)[1].removesuffix(".")
+    return is_loopback(host) or _LOOPBACK_NAME.fullmatch(host) is not None
 
 
 def _request_size(flags: Mapping[str, Given], warn: Callable[[str], None]) -> Values:

@@ -48,6 +48,7 @@ from twisted.python.components import Componentized
 from twisted.python.usage import Options
 from zope.interface import provider
 
+from kvdb.common.option_names import USUAL_NAMES, OptionNames, with_option_names
 from kvdb.server.logs.destinations import RotatedFile, Stream, Syslog, syslog_observer
 from kvdb.server.logs.journal import is_journal, with_priorities
 from kvdb.server.logs.queue import Destination, LogQueue
@@ -110,6 +111,24 @@ def _renaming(
         observer(event)
 
     return observer if release is None else provider(ILogObserver)(observe)
+
+
+def naming_options(observer: ILogObserver, names: OptionNames) -> ILogObserver:
+    """Wrap `observer`, so that its events call the member's options by `names`."""
+
+    def observe(event: LogEvent) -> None:
+        message = formatEvent(event)
+        renamed = with_option_names(message, names)
+        if renamed != message:
+            # A line of JSON repeats parts of the message in the event's own fields.
+            event = {
+                name: with_option_names(value, names) if type(value) is str else value
+                for name, value in event.items()
+            }
+            event["log_format"] = renamed.replace("{", "{{").replace("}", "}}")
+        observer(event)
+
+    return cast(ILogObserver, provider(ILogObserver)(observe)) if names else observer
 
 
 def json_line(event: LogEvent) -> str:
@@ -248,6 +267,7 @@ def set_up(
     level: str | None,
     reactor: Any,
     namespaces: str | None = None,
+    option_names: OptionNames = USUAL_NAMES,
 ) -> Log | None:
     """
     Configure the format, level and destination of the log of twistd or twist.
@@ -256,6 +276,7 @@ def set_up(
     @param form, level: None for the default.
     @param reactor: while this reactor runs, logging never waits for the destination.
     @param namespaces: the release whose log namespaces to use; None for this release.
+    @param option_names: what the log of twistd calls the member's options.
     @return: None if there is no runner, or the user's own observer writes the log.
     @raise SystemExit: with the reason, if the log cannot be opened or configured.
     """
@@ -268,7 +289,7 @@ def set_up(
         _refuse_unused_options(runner, form, level, namespaces)
         if runner.get("logger"):
             return None
-        log = _set_up_twistd(runner, form, level, namespaces, reactor)
+        log = _set_up_twistd(runner, form, level, namespaces, reactor, option_names)
         if runner.get("nodaemon"):
             log.queue.start()
         else:  # the tree of services starts the queue, after the fork
@@ -324,6 +345,7 @@ def _set_up_twistd(
     level: str | None,
     namespaces: str | None,
     reactor: Any,
+    option_names: OptionNames,
 ) -> Log:
     if runner.get("syslog"):
         notice = partial(dropped_notice, syslog_observer)
@@ -337,7 +359,8 @@ def _set_up_twistd(
     queue = LogQueue(destination, partial(dropped_notice, make))
     if isinstance(destination, RotatedFile) and not signal.getsignal(signal.SIGUSR1):
         signal.signal(signal.SIGUSR1, lambda *_: reactor.callFromThread(queue.rotate))
-    return Log(queue, _filtered(make(cast("IO[str]", queue)), level))
+    observer = naming_options(make(cast("IO[str]", queue)), option_names)
+    return Log(queue, _filtered(observer, level))
 
 
 def _open(runner: Options) -> Destination:
