@@ -663,6 +663,8 @@ class Database(Protocol):
     ) -> Deferred[None]:
         """
         Make a voter of a replica; fires once it is one in the committed configuration.
+        The caller first waits for a `read_barrier`, so that this member knows the
+        replica, and checks the client's permission after that wait.
 
         @raise NotCaughtUp: the replica is behind or down, or the member is joining and
             will be promoted by the leader.

@@ -4,6 +4,7 @@ import json
 from functools import partial
 
 import pytest
+from attrs import evolve
 from twisted.internet.task import deferLater
 
 from kvdb import database
@@ -214,6 +215,26 @@ def test_a_stale_read_that_waits_is_allowed_again(path, start, monkeypatch):
         fall_ill = partial(setattr, member.database, "begin_stale_read", refuse)
         answer = after_a_wait(member, monkeypatch, fall_ill)
         assert answer.status == (Code.UNAVAILABLE if path.is_etcd else 503), access
+
+
+def test_a_promotion_that_waits_for_its_barrier_honors_a_revocation():
+    path = evolve(PATHS[0], target="POST /_/members/1/promote", body=None)
+    member = Member(path, "klein", "accounts")
+    member.database.apply(ChangeAccounts(AccountChange.GRANT_ROLE, b"user", b"root"))
+    assert member.ask("user").status == 200
+    revocation = ChangeAccounts(AccountChange.REVOKE_ROLE, b"user", b"root")
+    read_barrier = member.database.read_barrier
+
+    def revoking_barrier():
+        # The first barrier belongs to the check with which every request begins.
+        if "barrier" in member.database.steps:
+            member.database.unapplied.append(revocation)
+        return read_barrier()
+
+    member.database.steps.clear()
+    vars(member.database)["read_barrier"] = revoking_barrier
+    assert member.ask("user").status == 403
+    assert len(member.database.asked) == 1
 
 
 # The read barrier.

@@ -72,7 +72,6 @@ class Promotions:
     ) -> Generator[Deferred[Any], Any, None]:
         """Make a voter of the replica `node_id` (see `Database.promote_member`)."""
         membership = self.membership
-        yield membership.pump.read_barrier()
         member = membership.member(node_id)
         membership.capabilities.require(REPLICAS_VERSION)
         if member.replica:

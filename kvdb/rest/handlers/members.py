@@ -120,7 +120,7 @@ def promote(context: Context, request: ApiRequest) -> Steps[Response]:
     token = idempotency_key_of(request.header("idempotency-key"))
     database = context.database
     # The URL is looked up first, since the new voter may be removed right afterwards.
-    yield database.read_barrier()
+    yield from context.wait(request, database.read_barrier())
     member = database.members().get(node_id)
     if member is None:
         raise UnknownMember(f"member {node_id} is not in the cluster")

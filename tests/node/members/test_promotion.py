@@ -125,6 +125,7 @@ def test_any_member_promotes_a_replica_that_has_caught_up(asked: str) -> None:
 def test_a_replica_that_is_down_is_not_promoted() -> None:
     cluster = with_replica(3, starts=False)
     node = follower(cluster)
+    cluster.result(node.read_barrier())
 
     def assert_is_refused() -> None:
         with pytest.raises(NotCaughtUp, match="member 9 has not caught up"):
