@@ -366,10 +366,6 @@ def draw_long_apply(seed: int, kind: str, seconds: float = SECONDS) -> Case:
         watchers=2,
         grpc_watchers=1,
     )
-    # The lists and counts of all keys that these clients send take one long turn on a
-    # slow disk, which alone would delay a probe or a snapshot.
-    if kind != "large deletions and crashes":
-        workload = evolve(workload, transaction_clients=0)
     plan = Plan(
         seed=seed,
         node=node,

@@ -27,7 +27,7 @@ from kvdb.store.keyspace import Keyspace
 from kvdb.store.leases import LeaseTable
 from kvdb.store.membership.members import MemberTable
 from kvdb.store.ranges.key_index import Usage
-from kvdb.store.ranges.range_part import PART_BYTES, PART_KEYS, RangePart
+from kvdb.store.ranges.range_part import PART_BYTES, PART_KEYS, RangePart, parts_of
 from kvdb.store.ranges.range_view import RangeView
 from kvdb.store.ranges.shared_views import SharedViews
 from kvdb.store.releases import STORE_FORMATS
@@ -216,10 +216,25 @@ class StoreReads:
 
     def usage(self, keys: KeyRange) -> Usage | None:
         """
-        The exact number of keys in a range, and the bytes of those keys and their
-        values; None while the index is still counting them, as it may be after a start
-        or a snapshot.  Each call counts a few thousand more keys, so that no call
-        blocks the event loop for long.
+        Like `begin_usage` for a caller that cannot pause: it reads the edges of the
+        range to their ends, however slow the disk is.
+        """
+        if (begun := self.begin_usage(keys)) is None:
+            return None
+        usage, unread = begun
+        for edge in unread:
+            for part in parts_of(self.read, edge):
+                usage = usage.plus(part)
+        return usage
+
+    def begin_usage(self, keys: KeyRange) -> tuple[Usage, list[KeyRange]] | None:
+        """
+        Measure the keys in a range, and the bytes of those keys and their values,
+        without blocking the event loop for long.
+
+        @return: the usage, and the short ranges that it leaves out because the disk is
+            slow.  None while the index is still counting the range, as it may be after
+            a start or a snapshot; each call counts a few thousand more keys.
         """
         index = self._keys.index
         return index.usage(keys) if index.count_slice(keys) else None
@@ -235,7 +250,10 @@ class StoreReads:
         """
         index = self._keys.index
         try:
-            return index.count(ALL_KEYS) if index.count_slice(ALL_KEYS) else None
+            if not index.count_slice(ALL_KEYS):
+                return None
+            count, _no_edges = index.count(ALL_KEYS, self.revision)
+            return count
         except EngineError:
             return None  # the engine has recorded it, and the member reports it
 
@@ -307,15 +325,14 @@ class StoreReads:
     def read(self, keys: KeyRange, most: int, max_bytes: int) -> RangePart:
         """
         Read the first current records of a range through the index: up to `most`, and
-        none after `max_bytes` have been read.  There is no time limit, so a caller that
-        can pause should use `open_range`.
+        none after `max_bytes` have been read or the time limit is reached.  A caller
+        that pauses reads the rest from `open_range`, to stay at the same revision.
         """
-        return self._keys.index.read_at_once(keys, most, max_bytes)
+        return self._keys.index.read(keys, most, max_bytes)
 
     def read_uncached(self, keys: KeyRange, most: int, max_bytes: int) -> RangePart:
         """
-        Like `read` with a time limit, for a range that is being deleted and is not read
-        again.
+        Like `read`, for a range that is being deleted and is not read again.
         """
         # The index would cache whole blocks.  The block that follows deleted keys
         # begins before them, so loading it steps over all their tombstones.

@@ -909,8 +909,8 @@ MUTANTS: Final = (
     Mutant(
         "a count at a recent revision includes the keys created since",
         "store/ranges/key_index.py",
-        "count - sum(added for _, _, added in self._since(revision, keys))",
-        "count",
+        "sum(added for _, _, added in self._since(revision, keys))",
+        "0",
         tests="tests/store/ranges/test_key_index.py",
     ),
     Mutant(

@@ -84,8 +84,8 @@ def _fits_by_index(backend: Backend, plan: Plan) -> Steps[bool]:
     left = min(txn_response.MAX_RESPONSE_BYTES, range_query.MAX_SORTED_BYTES)
     for keys in ranges:
         yield backend.turns.turn()
-        usage = backend.database.store.usage(keys)
-        if usage is None:
+        usage, unread = backend.database.store.begin_usage(keys) or (None, [])
+        if usage is None or unread:
             return False
         left -= usage.size + usage.keys * _BYTES_PER_RECORD + put_bytes
         if left < 0:

@@ -37,7 +37,7 @@ from kvdb.rest.parsing import (
 from kvdb.rest.refusals import refused
 from kvdb.store.codecs.record_codec import RECORD, decode_record
 from kvdb.store.commands import Record
-from kvdb.store.ranges.range_part import RangePart, Reader, parts_of
+from kvdb.store.ranges.range_part import PART_KEYS, RangePart, Reader, parts_of
 from kvdb.store.ranges.range_view import RangeView
 
 MAX_KEYS: Final = 1000
@@ -108,9 +108,8 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     yield from context.wait(request, context.turns.turn())
     wanted = _range_of(prefix, start, reverse)
     if revision is None and not (count_only or reverse or delimiter):
-        # For speed, the usual list reads the store directly, without opening a view.
         revision = context.database.store.revision
-        page = _read_now(context, wanted, limit, keys_only)
+        page = yield from _read_current(context, wanted, limit, keys_only)
         return (yield from _page_response(context, revision, page, keys_only))
     view = _open(context, revision)
     try:
@@ -145,22 +144,41 @@ def _records(
     return map(RangePart.found, parts_of(read, wanted, limit, _PART_BYTES))
 
 
-def _read_now(context: Context, wanted: KeyRange, limit: int, keys_only: bool) -> _Page:
+def _read_current(
+    context: Context, wanted: KeyRange, limit: int, keys_only: bool
+) -> Steps[_Page]:
     """
-    Read a page of the keys in the range `wanted` with their current values, in one go
-    without yielding to the reactor.
+    Read a page of the first keys in the range `wanted`, as they are now.  A long read
+    pauses so that the reactor can run other work.
     """
+    store = context.database.store
     most = MAX_READ_BYTES if keys_only else MAX_PAGE_BYTES
+    header = RECORD.size
+    kept = slice(header if keys_only else None)
     page: list[tuple[bytes, Record]] = []
     size = 0
-    for found in _records(context.database.store.read, wanted, limit + 1):
-        for key, raw in found:
-            record = decode_record(raw)
-            size += len(key) + len(record.value)
-            if len(page) == limit or (page and size > most):
-                return _Page(page, key)
-            page.append((key, record))
-    return _Page(page, None)
+    view: RangeView | None = None
+    try:
+        while True:
+            missing = min(limit + 1 - len(page), PART_KEYS)
+            part = (view or store).read(wanted, missing, _PART_BYTES)
+            for key, raw in part.found():
+                size += len(key) + len(raw) - header
+                if len(page) == limit or (page and size > most):
+                    return _Page(page, key)
+                page.append((key, decode_record(raw[kept])))
+            if part.rest is None:
+                return _Page(page, None)
+            wanted = part.rest
+            del part  # thousands of lists may be waiting for a turn
+            if context.turns.is_over():
+                # A view keeps the page at one revision while writes are applied.  For
+                # speed, a list that never pauses opens none.
+                view = view or store.open_range()
+                yield context.turns.turn()
+    finally:
+        if view is not None:
+            view.close()
 
 
 def _read_first(

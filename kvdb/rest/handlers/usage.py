@@ -15,6 +15,7 @@ Rules:
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import Any
 
 from twisted.internet.defer import inlineCallbacks
@@ -36,6 +37,7 @@ from kvdb.rest.handlers.listing import (
 from kvdb.rest.parsing import consistency_of, number_of, parameter_of
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.ranges.key_index import Usage
+from kvdb.store.ranges.range_part import parts_of
 
 
 @inlineCallbacks
@@ -57,8 +59,8 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     # A barrier may release many reads in one turn.
     yield from context.wait(request, context.turns.turn())
     keys = with_prefix(prefix)
-    total = yield from _measure(context, request, keys)
-    fields = {"revision": context.database.store.revision, **_figures(total)}
+    revision, total = yield from _measure(context, request, keys)
+    fields = {"revision": revision, **_figures(total)}
     if delimiter is not None:
         wanted = KeyRange(max(prefix, start or b""), keys.high)
         fields |= yield from _read_children(
@@ -67,15 +69,29 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     return json_response(200, fields)
 
 
-def _measure(context: Context, request: ApiRequest, keys: KeyRange) -> Steps[Usage]:
+def _measure(
+    context: Context, request: ApiRequest, keys: KeyRange
+) -> Steps[tuple[int, Usage]]:
     """
-    Return the usage of a range.  After a start, the index must first count the range,
-    which it does in slices between other requests.
+    Return a revision, and the usage of a range at that revision.  After a start, the
+    index must first count the range, which it does in slices between other requests.
     """
-    while (usage := context.database.store.usage(keys)) is None:
-        if context.turns.is_over():
-            yield from context.wait(request, context.turns.turn())
-    return usage
+    store, turns = context.database.store, context.turns
+    while (begun := store.begin_usage(keys)) is None:
+        if turns.is_over():
+            yield from context.wait(request, turns.turn())
+    revision, (usage, unread) = store.revision, begun
+    if unread:
+        with closing(store.open_range()) as view:
+            yield turns.turn()
+            for edge in unread:
+                for part in parts_of(view.read, edge):
+                    usage = usage.plus(part)
+                    del part  # thousands of requests may be waiting for a turn
+                    yield turns.turn()
+        # The caller goes on to read the current state, which needs current rights.
+        yield from context.wait(request, None)
+    return revision, usage
 
 
 def _read_children(
@@ -104,7 +120,7 @@ def _read_children(
             if len(children) == limit or (children and is_full):
                 return {"children": children, **text_field("next", name)}
             if prefix:
-                usage = yield from _measure(context, request, with_prefix(prefix))
+                _, usage = yield from _measure(context, request, with_prefix(prefix))
             else:
                 usage = Usage(1, len(key) + len(raw) - RECORD.size)
             kind = "prefix" if prefix else "key"

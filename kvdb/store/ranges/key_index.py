@@ -39,7 +39,7 @@ from kvdb.store.history import EventPart, History, history_key
 from kvdb.store.ranges.block_cache import BlockCache, Records
 from kvdb.store.ranges.key_blocks import KeyBlocks
 from kvdb.store.ranges.past_blocks import PastBlocks, PastRevisions
-from kvdb.store.ranges.range_part import TIMED_BYTES, RangePart, parts_of
+from kvdb.store.ranges.range_part import PART_BYTES, PART_KEYS, TIMED_BYTES, RangePart
 
 RECENT_CHANGES: Final = 2048
 """
@@ -65,6 +65,11 @@ class Usage:
 
     keys: int
     size: int
+
+    def plus(self, part: RangePart) -> Usage:
+        """Return the sum of this usage and that of the records in `part`."""
+        size = part.size - part.count * _HEADER_BYTES
+        return Usage(self.keys + part.count, self.size + size)
 
 
 class KeyIndex:
@@ -187,17 +192,22 @@ class KeyIndex:
         `reaches`.
         """
         part = RangePart(most, max_bytes, is_over=self.time_limit())
-        return self._fill(part, keys, revision)
-
-    def read_at_once(self, keys: KeyRange, most: int, max_bytes: int) -> RangePart:
-        """
-        Like `read` without a time limit, for a caller that cannot pause between parts.
-        On a slow disk, the limit would make it begin a new scan for each record.
-        """
-        return self._fill(RangePart(most, max_bytes), keys, None)
-
-    def _fill(self, part: RangePart, keys: KeyRange, revision: int | None) -> RangePart:
         self._seeks = 0
+        if revision is None:
+            stopped_at = self._read_current(part, keys.low, keys.high)
+        else:
+            stopped_at = self._read_past(part, keys, revision)
+        if stopped_at is not None:
+            part.rest = KeyRange(stopped_at, keys.high)
+        return part
+
+    def _read_past(
+        self, part: RangePart, keys: KeyRange, revision: int
+    ) -> bytes | None:
+        """
+        Add the records that `keys` had at `revision` to `part`.  Return the key at
+        which to continue if not all were read, or else None.
+        """
         low = keys.low
         # The changes come newest first, so each key keeps what preceded its oldest one.
         changed = {key: previous for key, previous, _ in self._since(revision, keys)}
@@ -206,23 +216,19 @@ class KeyIndex:
             if stopped_at is None and self._must_pause(part):
                 stopped_at = key
             if stopped_at is not None:
-                break
+                return stopped_at
             if previous := changed[key]:
                 record = self._batch.engine.get(history_key(key, previous))
                 assert record, f"the record of revision {previous} was swept too early"
                 part.add_scanned([(key, record)])
             low = key + b"\0"
-        else:
-            stopped_at = self._read_current(part, low, keys.high)
-        if stopped_at is not None:
-            part.rest = KeyRange(stopped_at, keys.high)
-        return part
+        return self._read_current(part, low, keys.high)
 
     def _must_pause(self, part: RangePart) -> bool:
         if part.is_full or self._seeks >= MAX_SEEKS:
             return True
-        # An empty part goes on, so that every part makes progress.
-        return bool(part.count) and part.is_over()
+        # A part that has read nothing goes on, so that every part makes progress.
+        return bool(part.count or self._seeks) and part.is_over()
 
     def _read_current(
         self, part: RangePart, low: bytes, high: bytes | None
@@ -280,15 +286,11 @@ class KeyIndex:
         for name, record in self._batch.engine.scan(*bounds_of(keys)):
             yield name[1:], record
 
-    def _since(
-        self, revision: int | None, keys: KeyRange
-    ) -> Iterator[tuple[bytes, int, int]]:
+    def _since(self, revision: int, keys: KeyRange) -> Iterator[tuple[bytes, int, int]]:
         """
         Yield the changes of `keys` after `revision`, newest first: the key, its
         previous mod_revision, and what the change added to the number of keys.
         """
-        if revision is None:
-            return
         low, high = keys.low, keys.high
         for changed_at, key, previous, count in reversed(self._changes):
             if changed_at <= revision:
@@ -306,29 +308,51 @@ class KeyIndex:
         self.is_wanted = True
         return self.blocks.count_slice(keys, self._scan, self.time_limit())
 
-    def count(self, keys: KeyRange, revision: int | None = None) -> int:
+    def count(self, keys: KeyRange, revision: int) -> tuple[int, list[KeyRange]]:
         """
-        The number of keys in a range, now or at a revision that the index `reaches`.
-        `count_slice` must just have returned True for the range.
-        """
-        whole, edges = self.blocks.divide(keys)
-        count = self.blocks.count(whole)
-        for edge in edges:
-            count += sum(part.count for part in parts_of(self.read_at_once, edge))
-        return count - sum(added for _, _, added in self._since(revision, keys))
+        Count the keys in a range at a revision that the index `reaches`.  `count_slice`
+        must just have returned True for the range.
 
-    def usage(self, keys: KeyRange) -> Usage:
-        """
-        The current keys and bytes of a range.  `count_slice` must just have returned
-        True for the range.
+        @return: the count, and the parts of the range's edges that it leaves out
+            because the `time_limit` was reached.
         """
         whole, edges = self.blocks.divide(keys)
-        count, size = self.blocks.count(whole), sum(self.blocks.sizes[whole])
+        count, _, unread = self._read_edges(edges)
+        count += self.blocks.count(whole) - self._added_since(revision, keys)
+        for rest in unread:
+            count += self._added_since(revision, rest)
+        return count, unread
+
+    def usage(self, keys: KeyRange) -> tuple[Usage, list[KeyRange]]:
+        """
+        Measure the current keys and bytes of a range.  `count_slice` must just have
+        returned True for the range.
+
+        @return: the usage, and the parts of the range's edges that it leaves out
+            because the `time_limit` was reached.
+        """
+        blocks = self.blocks
+        whole, edges = blocks.divide(keys)
+        count, size, unread = self._read_edges(edges)
+        size += sum(blocks.sizes[whole])
+        return Usage(count + blocks.count(whole), size), unread
+
+    def _read_edges(self, edges: list[KeyRange]) -> tuple[int, int, list[KeyRange]]:
+        """
+        Read one part of each edge.  Return the number of keys found, the bytes of those
+        keys and their values, and the ranges that are still unread.
+        """
+        count = size = 0
+        unread = []
         for edge in edges:
-            for part in parts_of(self.read_at_once, edge):
-                count += part.count
-                size += part.size - part.count * _HEADER_BYTES
-        return Usage(count, size)
+            part = self.read(edge, PART_KEYS, PART_BYTES)
+            count, size = count + part.count, size + part.size
+            if part.rest is not None:
+                unread.append(part.rest)
+        return count, size - count * _HEADER_BYTES, unread
+
+    def _added_since(self, revision: int, keys: KeyRange) -> int:
+        return sum(added for _, _, added in self._since(revision, keys))
 
     def past(self, keys: KeyRange, revision: int) -> PastBlocks:
         """The blocks at a revision that the index does not reach, to count `keys`."""

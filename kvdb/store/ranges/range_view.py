@@ -86,15 +86,19 @@ class RangeView:
         index = self._index
         while index.reaches(self.revision):
             if index.count_slice(keys):
-                return index.count(keys, self.revision)
+                count, edges = index.count(keys, self.revision)
+                break
             yield
-        past = index.past(keys, self.revision)
-        while not past.undo_slice(index.events):
+        else:
+            past = index.past(keys, self.revision)
+            while not past.undo_slice(index.events):
+                yield
+            while not past.blocks.count_slice(keys, self.scan, index.time_limit()):
+                yield
+            whole, edges = past.blocks.divide(keys)
+            count = past.blocks.count(whole)
+        if edges:
             yield
-        while not past.blocks.count_slice(keys, self.scan, index.time_limit()):
-            yield
-        whole, edges = past.blocks.divide(keys)
-        count = past.blocks.count(whole)
         for edge in edges:
             for part in parts_of(self.read, edge):
                 count += part.count

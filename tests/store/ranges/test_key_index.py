@@ -10,7 +10,13 @@ from kvdb.node.unreplicated import apply_now
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Compact, Delete, Member, Put
 from kvdb.store.engine.memory import MemoryEngines, MemoryView
-from kvdb.store.ranges import block_cache, key_blocks, key_index, past_blocks
+from kvdb.store.ranges import (
+    block_cache,
+    key_blocks,
+    key_index,
+    past_blocks,
+    range_part,
+)
 from kvdb.store.ranges.key_index import Usage
 from kvdb.store.ranges.range_part import parts_of
 from kvdb.store.store import Store
@@ -97,6 +103,11 @@ class Comparison:
         store.install(receiver)
         self.store = store
 
+    def change_disk_speed(self):
+        late = self.random.choice([0, 0, 0.3, 1])
+        index = self.store._keys.index
+        index.time_limit = lambda: lambda: self.random.random() < late
+
     def tick(self):
         self.store.continue_count()
 
@@ -162,6 +173,7 @@ def test_the_index_agrees_with_a_plain_scan(seed, monkeypatch):
         (block_cache, "MAX_HOT_BYTES", [500, 5000, 1 << 20]),
         (key_index, "RECENT_CHANGES", [1, 8, 100]),
         (key_index, "MAX_SEEKS", [1, 64]),
+        (range_part, "TIMED_BYTES", [1, 100]),
         (past_blocks, "UNDONE_AT_ONCE", [1, 500]),
         (past_blocks, "MAX_PAST_REVISIONS", [1, 100]),
     ]:
@@ -173,6 +185,7 @@ def test_the_index_agrees_with_a_plain_scan(seed, monkeypatch):
         made.start_reader: 12,
         made.read_at_once: 20,
         made.tick: 10,
+        made.change_disk_speed: 4,
         made.compact: 2,
         made.restart: 1,
         made.install_snapshot: 1,
@@ -216,19 +229,6 @@ def test_writes_keep_the_index_complete_at_little_cost(scanned, is_shuffled):
     scanned.clear()
     assert store.usage(KeyRange(b"000010", b"004990")) == Usage(4980, 4980 * 7)
     assert len(scanned) <= 4 * key_blocks.BLOCK_KEYS
-
-
-def test_reads_that_cannot_pause_need_few_scans_on_a_slow_disk(monkeypatch):
-    store, scans, scan = new_store(), [], MemoryView.scan
-    fill(store, range(1000))
-    store.time_limit = lambda: lambda: True
-    monkeypatch.setattr(MemoryView, "scan", lambda *a: scans.append(a) or scan(*a))
-    keys = KeyRange(b"000010", b"000990")
-    assert count_of(store.open_range(store.revision), keys) == 980
-    assert store.usage(keys) == Usage(980, 980 * 7)
-    assert sum(part.count for part in parts_of(store.read, keys)) == 980
-    # Each block may also get an attempt to load it into the cache.
-    assert len(scans) <= 2 * (4 + len(store._keys.index.blocks.firsts))
 
 
 def test_a_short_read_loads_no_whole_block_from_a_slow_disk(scanned):
