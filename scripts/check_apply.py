@@ -32,9 +32,11 @@ NOT_CHECKED: Final = frozenset(
         "kvdb/store/engine/compactions.py",
         "kvdb/store/engine/rescue_reader.py",
         "kvdb/store/engine/rocks.py",
+        "kvdb/store/engine/scratch.py",
         "kvdb/store/engine/writeback.py",
         "kvdb/store/snapshots/etcd_accounts.py",
         "kvdb/store/snapshots/etcd_snapshot.py",
+        "kvdb/store/snapshots/name_sorter.py",
         "kvdb/store/limits.py",
         "kvdb/telemetry/limits.py",
     }

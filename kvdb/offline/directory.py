@@ -38,7 +38,13 @@ from kvdb.offline.files import (
     is_directory,
     real_filesystem,
 )
-from kvdb.store.engine.base import FULL_BACKLOG, Engine, EngineError, Engines
+from kvdb.store.engine.base import (
+    FULL_BACKLOG,
+    Engine,
+    EngineError,
+    Engines,
+    ScratchFile,
+)
 from kvdb.store.engine.rocks import RocksEngines, RocksReader, current_engine
 from kvdb.store.store import Store
 from kvdb.wal.data_directory import UNFINISHED, etcd_refusal, has_log, why_unusable
@@ -116,6 +122,10 @@ class OneEngine:
     def stage(self) -> Engine:
         """Raise an error, because a read-only store cannot install a snapshot."""
         raise AssertionError("a read-only store cannot install a snapshot")
+
+    def open_scratch(self) -> ScratchFile:
+        """Raise an error, because nothing may be written beside a read-only store."""
+        raise AssertionError("a read-only store has no temporary files")
 
     def switch(self, staged: Engine) -> None:
         """Do nothing: a read-only store never has a staged engine to switch to."""

@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import tempfile
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,7 @@ from kvdb.access.rules import Access
 from kvdb.bolt.records import KEYS, META_BUCKET
 from kvdb.bolt.writer import BoltWriter, Bucket
 from kvdb.client.errors import Refused
+from kvdb.common.key_range import KeyRange
 from kvdb.database import BackupStatus
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.messages import (
@@ -34,7 +36,8 @@ from kvdb.etcd.permissions import Permissions
 from kvdb.etcd.services.maintenance import Maintenance
 from kvdb.http.turns import Turns
 from kvdb.store.commands import Compact, Delete, GrantLease, Put
-from kvdb.store.transaction import PutKey, Transaction
+from kvdb.store.history import history_key
+from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from kvdb.transfer.backup_source import backup_source
 from kvdb.transfer.key_source import SourceKey
 from tests.etcd.real_etcd import etcd_member
@@ -137,6 +140,27 @@ def read(data: bytes, prefix: bytes = b"") -> tuple[int, list[SourceKey]]:
             file.name, name="a file", skip_hash_check=True, of_etcd=True
         ) as source:
             return source.revision, list(source.keys(prefix))
+
+
+def test_it_needs_no_record_that_the_compacted_revision_replaced() -> None:
+    database = LocalDatabase()
+    store, replaced = database.store, []
+    for key in (b"changed", b"deleted"):
+        database.write(Put(key, b"old"))
+        replaced.append(history_key(key, store.revision))
+    database.write(Put(b"kept", b"old"))
+    changes = [PutKey(b"changed", b"new"), DeleteKeys(KeyRange(b"d", b"e"))]
+    database.write(Transaction(success=changes))
+    compacted = store.revision
+    database.write(Put(b"changed", b"newer"))
+    assert all(store.engine.get_many(replaced))
+    database.write(Compact(compacted))
+    store.engine.write(dict.fromkeys(replaced))
+    with closing(database.open_etcd_snapshot()) as backup:
+        assert read(b"".join(backup.pieces))[1] == [
+            SourceKey(b"changed", b"newer", False),
+            SourceKey(b"kept", b"old", False),
+        ]
 
 
 def test_it_can_be_imported(snapshot: bytes, database: LocalDatabase) -> None:

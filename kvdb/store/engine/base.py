@@ -228,6 +228,22 @@ class Engine(Protocol):
         """Close the engine, and release its files and threads."""
 
 
+class ScratchFile(Protocol):
+    """
+    A temporary file that is never synced.  Its methods raise `DiskFull` for a lack of
+    space, and `Unavailable` for any other failure of the disk.
+    """
+
+    def append(self, data: bytes) -> int:
+        """Write `data` at the end of the file, and return the offset of its start."""
+
+    def read(self, offset: int, length: int) -> bytes:
+        """Read exactly `length` of the written bytes, at `offset`."""
+
+    def close(self) -> None:
+        """Remove the file, without waiting for the disk."""
+
+
 class Engines(Protocol):
     """
     A directory of storage engines (embedded databases).  The store uses one of them,
@@ -251,7 +267,16 @@ class Engines(Protocol):
     def stage(self) -> Engine:
         """
         Create a new, empty storage engine beside the one in use, for example to receive
-        a snapshot.
+        a snapshot.  This stops the whole process for several syncs, so it must not be
+        done for a client's request.
+        """
+
+    def open_scratch(self) -> ScratchFile:
+        """
+        Create an empty temporary file on the disk of the engines, without a sync.
+
+        @raise DiskFull: the disk has no space for it.
+        @raise Unavailable: the operating system has failed to create it.
         """
 
     def switch(self, staged: Engine) -> None:

@@ -169,6 +169,23 @@ class MemoryEngine:
 
 
 @define(slots=True, eq=False)
+class MemoryScratchFile:
+    """A `ScratchFile` in memory."""
+
+    _data: bytearray = field(factory=bytearray)
+
+    def append(self, data: bytes) -> int:
+        self._data += data
+        return len(self._data) - len(data)
+
+    def read(self, offset: int, length: int) -> bytes:
+        return bytes(self._data[offset : offset + length])
+
+    def close(self) -> None:
+        self._data.clear()
+
+
+@define(slots=True, eq=False)
 class MemoryEngines:
     """The `Engines` for tests and simulations, which keep all records in memory."""
 
@@ -188,6 +205,9 @@ class MemoryEngines:
 
     def stage(self) -> Engine:
         return MemoryEngine(self.flush_polls)
+
+    def open_scratch(self) -> MemoryScratchFile:
+        return MemoryScratchFile()
 
     def switch(self, staged: Engine) -> None:
         assert isinstance(staged, MemoryEngine)

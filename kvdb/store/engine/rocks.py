@@ -66,6 +66,7 @@ from kvdb.store.engine.compactions import (
     is_writing_files,
     may_be_cramped,
 )
+from kvdb.store.engine.scratch import SCRATCH_NAME, DiskScratchFile
 from kvdb.store.engine.writeback import Writeback
 from kvdb.wal.filesystem import DiskFull, FileSystem, replace_file
 from kvdb.wal.instance import INSTANCE_FILE as INSTANCE
@@ -691,7 +692,7 @@ class RocksEngines:
                 ValueError(f"{_CURRENT} names {name[:50]!r}, which is not found"),
             )
         for other in self.filesystem.list(self.directory):
-            if other in (f"{_CURRENT}.new", f"{INSTANCE}.new"):
+            if other in (f"{_CURRENT}.new", f"{INSTANCE}.new", SCRATCH_NAME):
                 # left by a crash, like the engines below
                 self.filesystem.remove(f"{self.directory}/{other}")
             elif other not in (name, _CURRENT, INSTANCE):
@@ -740,6 +741,11 @@ class RocksEngines:
         except BaseException:
             shutil.rmtree(path, ignore_errors=True)
             raise
+
+    def open_scratch(self) -> DiskScratchFile:
+        return DiskScratchFile.create(
+            self.filesystem, self.directory, self.in_background
+        )
 
     def switch(self, staged: Engine) -> None:
         assert isinstance(staged, RocksEngine)

@@ -5,13 +5,13 @@ keys with the history that is not compacted, the leases, and the users and roles
 
 etcd keeps one record for each change, ordered by revision.  The history's events have
 that order, and each record is looked up as its event is read.  Records that are older
-than the history have no events, so their names are first sorted by revision in an
-engine beside the current one; it needs some 50 bytes of disk for each, and the key's
-name once or twice.
+than the history have no events, so their names are first sorted by revision
+(`kvdb.store.snapshots.name_sorter`), which takes 12 bytes more than each name.
 
 Rules: the file is generated while it is read, in pieces of a bounded size; all of it
 shows the store at one moment; it ends with the SHA-256 of everything before; it takes
-no disk space that the current store needs for what it has yet to write.
+no disk space that the current store needs for what it has yet to write; it waits for
+no sync; it reads no record that was replaced at or before the compacted revision.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ from kvdb.former_names import keep_former_names
 from kvdb.store.access.accounts import AccountState
 from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import RECORD, Event
-from kvdb.store.engine.base import FULL_BACKLOG, Engine, Engines, Lookup, Pair, View
+from kvdb.store.engine.base import Engines, Lookup, Pair, View
 from kvdb.store.history import decode_entry, history_key
 from kvdb.store.leases import decode_lease
 from kvdb.store.snapshots.etcd_accounts import auth_pairs, role_pairs, user_pairs
-from kvdb.wal.filesystem import DiskFull
+from kvdb.store.snapshots.name_sorter import NameSorter
 
 keep_former_names(__name__)
 
@@ -63,9 +63,9 @@ STEP_BYTES: Final = 64 << 10
 
 UNCHECKED_BYTES: Final = 4 << 20
 """
-The bytes of key names that may be sorted on disk, for a snapshot in etcd's format,
-before free space is checked.  A full disk therefore does not prevent a snapshot of a
-small store.
+The bytes of key names that are sorted in memory, for a snapshot in etcd's format, and
+so without a check of free space.  A full disk therefore does not prevent a snapshot of
+a small store.
 """
 
 _KEY: Final = b"k"
@@ -102,8 +102,12 @@ class EtcdSnapshot:
     index: int
     term: int
     size: int = 0
-    _order: Engine | None = field(default=None, init=False)
-    _sorted_bytes: int = field(default=0, init=False)
+    _order: NameSorter = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._order = NameSorter(
+            self._engines.open_scratch, self._room, UNCHECKED_BYTES
+        )
 
     def pieces(self) -> Iterator[bytes]:
         """
@@ -111,6 +115,7 @@ class EtcdSnapshot:
         piece ends a short step of the work, and lets the caller yield to the reactor.
 
         @raise DiskFull: the disk has no free space for sorting.
+        @raise Unavailable: the disk has failed a read or a write.
         """
         writer = BoltWriter([self._bucket(name) for name in BUCKETS])
         for _ in writer.plan():
@@ -124,14 +129,12 @@ class EtcdSnapshot:
 
     def close(self) -> None:
         """
-        Release the point-in-time views of the store, and remove the temporary database
-        in which keys were sorted by revision.
+        Release the point-in-time views of the store, and remove the temporary file in
+        which keys were sorted by revision.
         """
         self._view.close()
         self._lookup.close()
-        if self._order is not None:
-            self._engines.discard(self._order)
-            self._order = None
+        self._order.close()
 
     def _measure(self) -> Iterator[Extent]:
         """
@@ -140,7 +143,7 @@ class EtcdSnapshot:
         """
         start = self.history_start
         for records in _steps(self._unordered()):
-            size, old = 0, {}
+            size = 0
             for key, data in records:
                 if not data:
                     size += _LONGEST_KEY + most_field_bytes(len(key), 0, 0, 0, 0)
@@ -150,33 +153,11 @@ class EtcdSnapshot:
                 size += _LONGEST_KEY
                 size += most_field_bytes(length, create, revision, version, lease)
                 if revision <= start:
-                    old[_U64.pack(revision) + key] = b""
+                    self._order.add(_U64.pack(revision) + key)
             yield Extent(len(records), size, _LONGEST_KEY)
-            if old:
-                order = self._sort(old)
-                while order.backlog >= FULL_BACKLOG:
-                    yield Extent()
         yield Extent(1, _LONGEST_KEY, _LONGEST_KEY)  # the last record of `_changes`
-        if self._order is not None:
-            self._order.begin_flush()  # otherwise closing it would wait for that
-
-    def _sort(self, names: dict[bytes, bytes]) -> Engine:
-        """
-        Add `names` to the temporary engine, and return that engine.
-
-        @raise DiskFull: the disk has no free space for it.
-        """
-        if self._order is None:
-            self._order = self._engines.stage()
-        order = self._order
-        self._sorted_bytes += sum(map(len, names))
-        if (
-            self._sorted_bytes > UNCHECKED_BYTES
-            and self._room() < order.unflushed_bytes
-        ):
-            raise DiskFull("no space on the disk to put the keys in order")
-        order.write(names)
-        return order
+        for _ in self._order.finish():
+            yield Extent()
 
     def _unordered(self) -> Iterator[Pair | None]:
         """
@@ -209,10 +190,9 @@ class EtcdSnapshot:
         was before the history starts, and each event since.  Each comes as its
         revision, its key, and its record, which is empty for a deletion.
         """
-        if self._order is not None:
-            for name, _ in self._order.scan(b"", b"\xff"):
-                revision, key = _U64.unpack_from(name)[0], name[_U64.size :]
-                yield revision, key, self._record(key, revision)
+        for name in self._order.names():
+            revision, key = _U64.unpack_from(name)[0], name[_U64.size :]
+            yield revision, key, self._record(key, revision)
         newest = max(self.compacted, 1)
         for newest, event in self._events():
             is_put = event.operation is CommandType.PUT

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import closing
 from itertools import islice
 from pathlib import Path
 from unittest import mock
@@ -12,6 +13,7 @@ import pytest
 from rocksdict import Options, Rdict
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.common import portable
 from kvdb.node.backup.online import Backups
 from kvdb.store.commands import (
     Compact,
@@ -23,6 +25,7 @@ from kvdb.store.engine.base import Engine, EngineError
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.engine.memory import MemoryEngine, MemoryEngines
 from kvdb.store.engine.rocks import RocksEngine, RocksEngines
+from kvdb.store.snapshots import etcd_snapshot
 from kvdb.wal.filesystem import DiskFull, OneThread, RealFileSystem
 from tests.store.suite import OnRocks
 from tests.support.processes import until
@@ -112,17 +115,23 @@ class RocksDirectoryTests(OnRocks):
             taken += 5
         self.assertEqual(backups.open, 0)
 
-    def test_the_engine_of_a_file_for_etcd_is_flushed_early(self) -> None:
-        """Closing it would flush it in the reactor thread."""
-        self.do(Put(b"k", b"v"))
-        self.do(Put(b"later", b"v"))
+    def test_a_file_for_etcd_needs_no_sync(self) -> None:
+        """The reactor would wait for it, as for those with which RocksDB opens."""
+        for number in range(100):
+            self.do(Put(b"%d" % number, b"v"))
         self.do(Compact(self.store.revision))  # only keys without history are sorted
-        begun: list[str] = []
-        self.patch(RocksEngine, "begin_flush", lambda one: begun.append(one.path))
-        backup = Backups(self.store, lambda: 0.0).open_for_etcd()
-        next(piece for piece in backup.pieces if piece)
-        self.assertEqual(begun, [f"{self.engines.directory}/engine-00000002"])
-        backup.close()
+        files = set()
+        for in_memory in (0, 1 << 20):
+            self.patch(etcd_snapshot, "UNCHECKED_BYTES", in_memory)
+            with (
+                mock.patch.object(rocks, "Rdict", side_effect=AssertionError),
+                mock.patch.object(portable, "sync_data", side_effect=AssertionError),
+                mock.patch.object(portable, "sync_file", side_effect=AssertionError),
+                closing(Backups(self.store, lambda: 0.0).open_for_etcd()) as backup,
+            ):
+                files.add(b"".join(backup.pieces))
+                self.assertEqual(self.names(), ["CURRENT", "engine-00000001"])
+        self.assertEqual(len(files), 1)
 
     def test_a_file_for_etcd_outlives_its_store(self) -> None:
         """A snapshot from the leader may replace the store in the meantime."""
