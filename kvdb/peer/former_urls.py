@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from attrs import define, field
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvdb.wal.filesystem import DiskFull
@@ -68,13 +69,9 @@ class FormerURLs:
         before, self._moves = self._moves, moves
         if self.file is None or moves == before:
             return
-        try:
-            if moves:
-                self.file.write(moves)
-            else:
-                self.file.remove()
-        except DiskFull:
-            pass  # The URLs are only hints, and stay in memory until a restart.
-        except Exception:
-            # Called by connections, which cannot handle the error.
-            self.failed(Failure())
+        # All members get here together, so waiting for slow disks would silence the
+        # whole cluster.
+        saved = Deferred.fromCoroutine(self.file.save_later(moves))
+        # The URLs are only hints, and on a full disk stay in memory until a restart.
+        saved.addErrback(lambda failure: failure.trap(DiskFull))
+        saved.addErrback(self.failed)

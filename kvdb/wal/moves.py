@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import closing
 from typing import Final
 
 from attrs import asdict, frozen
@@ -69,6 +70,11 @@ def moved_url(moves: Moves, node_id: int, url: str) -> str:
     return url if move is None or url not in move.old else move.new
 
 
+def _encode(moves: Moves) -> bytes:
+    text = json.dumps({str(node): asdict(moves[node]) for node in sorted(moves)})
+    return text.encode()
+
+
 @frozen(slots=True)
 class MovesFile:
     """
@@ -115,8 +121,24 @@ class MovesFile:
         Replace the content of the file of changed peer URLs with `moves`, atomically
         and durably.
         """
-        text = json.dumps({str(node): asdict(moves[node]) for node in sorted(moves)})
-        replace_file(self.filesystem, self.path, text.encode())
+        replace_file(self.filesystem, self.path, _encode(moves))
+
+    async def save_later(self, moves: Moves) -> None:
+        """
+        Replace the file's content with `moves` at once, or remove the file if there are
+        none, and then sync outside the reactor thread.  Unlike with `write`, a power
+        failure before the end may leave the file damaged.
+        """
+        if moves:
+            with closing(self.filesystem.open(f"{self.path}.new")) as file:
+                file.truncate(0)
+                file.write(0, _encode(moves))
+                # Renamed before the wait, so that calls that overlap keep their order.
+                self.filesystem.rename(file.path, self.path)
+                await file.sync_later()
+        elif self.filesystem.exists(self.path):
+            self.filesystem.remove(self.path)
+        await self.filesystem.sync_directory_later(self.directory)
 
     def remove(self) -> None:
         """Remove the file of changed peer URLs durably, if it exists."""
