@@ -170,9 +170,14 @@ def delete_range(
     """
     done: Deferred[Deletion] = Deferred()
 
-    def continue_in_parts() -> None:
+    def continue_in_parts(*, is_short_of_space: bool = False) -> None:
         deletion = _DeletionInParts(
-            database, turns, done, keys, database.store.revision
+            database,
+            turns,
+            done,
+            keys,
+            database.store.revision,
+            is_short_of_space=is_short_of_space,
         )
         (owner or Deletions()).start(deletion)
 
@@ -188,7 +193,9 @@ def delete_range(
         failure.trap(NoSpaceForHistory)
         # The command was not applied, so this member may lack writes that were
         # acknowledged before the request.  They must not count as newer, and be spared.
-        return database.read_barrier().addCallback(lambda _: continue_in_parts())
+        return database.read_barrier().addCallback(
+            lambda _: continue_in_parts(is_short_of_space=True)
+        )
 
     command = Transaction(success=[DeleteKeys(keys)], idempotency_key=idempotency_key)
     database.write(command).addCallbacks(applied, refused).addErrback(done.errback)

@@ -184,6 +184,13 @@ class DiskHealth:
         space = self._replica.log.space(store.engines.directory)
         return space is None or space.free >= times * store.unflushed_bytes
 
+    def flush_room(self) -> int:
+        """
+        The bytes by which the store's unflushed data can grow until a flush may no
+        longer fit on the disk, as of the last measurement of the free space.
+        """
+        return self._free - self._replica.store.unflushed_bytes
+
     def is_safe_to_flush(self) -> bool:
         """
         Whether a flush of the store is likely to find enough free space.

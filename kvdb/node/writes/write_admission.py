@@ -61,7 +61,9 @@ class WriteAdmission:
                 str(self.writer.full), "Free some space, or ask another member."
             )
         # For speed, the gate is asked only while some disk is nearly full.
-        if command is not None and (self.disk.full or self.gate.others_full):
+        if command is not None and (
+            self.disk.full or self.gate.others_full or self.gate.is_tight
+        ):
             try:
                 self.gate.check(command)
             except NoSpace:

@@ -9,6 +9,8 @@ Rules:
 
 * commands that add data are refused if this member's disk is full, or if those with
   space are no majority.  So are large deletions, which first add to the history;
+* a deletion is also refused if its history would not fit on this member's disk, since
+  only a flush could then free the space that the flush needs;
 * as the engine's backlog grows, fewer bytes are proposed in a tick, so that short
   writes are hardly delayed; when it is full, nothing is proposed, appended or applied;
 * writes are also slowed down while they wait for the space of discarded history.
@@ -17,22 +19,26 @@ Rules:
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 from attrs import define, evolve, field
 
-from kvdb.common.key_range import KeyRange
+from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.database import NoSpace, NoSpaceForHistory
 from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.storage.log_bound import LogBound
 from kvdb.store.commands import Command, Delete, EndLease, adds_data
-from kvdb.store.engine.base import FULL_BACKLOG, SLOW_BACKLOG
+from kvdb.store.engine.base import FULL_BACKLOG, SLOW_BACKLOG, EngineError
+from kvdb.store.limits import MAX_KEY_BYTES
 from kvdb.store.ranges.key_index import Usage
 from kvdb.store.releases import LARGE_CHANGES
 from kvdb.store.store import Store
 from kvdb.store.transaction import (
     MAX_CHANGED_KEYS,
+    MAX_DELETED_BYTES,
+    MAX_DELETED_KEYS,
     MAX_REPLACED_BYTES,
     DeleteKeys,
     Transaction,
@@ -43,6 +49,15 @@ SLOW_BYTES_PER_SECOND: Final = 32 << 20
 """The rate to which proposals are limited once the storage engine's backlog of data to
 write to disk reaches the threshold `SLOW_BACKLOG`.  The rate falls to 0 as the backlog
 approaches its maximum, `FULL_BACKLOG`."""
+
+_KEY_COPIES: Final = 5
+"""How often a deletion writes a key besides its copy in the history: in the event, the
+record of the deletion, and tombstones."""
+
+_DELETED_KEY_BYTES: Final = 200
+"""The approximate bytes that those writes take for each key, besides the key itself."""
+
+_LARGEST_DELETION: Final = Usage(MAX_DELETED_KEYS, MAX_DELETED_BYTES)
 
 
 @define(slots=True, eq=False)
@@ -60,6 +75,7 @@ class WriteGate:
         allowances.
     @ivar space_rate: the bytes per second that the disk has space for until discarded
         history is reclaimed; `kvdb.node.storage.history_space` sets it.
+    @ivar is_tight: whether some deletions would not fit on this member's disk.
     @ivar is_stalled: whether the storage engine accepts no writes.
     @ivar stalled_seconds: how long the engine has accepted no writes, or one flush has
         kept the log at its size limit.
@@ -75,6 +91,7 @@ class WriteGate:
     is_stalled: bool = False
     stalled_seconds: float = 0.0
     space_rate: float = field(default=math.inf, init=False)
+    is_tight: bool = field(default=False, init=False)
     _is_behind: bool = field(default=False, init=False)
     _waits_for_space: bool = field(default=False, init=False)
     _waits_for_flush: bool = False
@@ -82,16 +99,26 @@ class WriteGate:
 
     def check(self, command: Command) -> None:
         """
-        Check whether `command` may be proposed although a disk is full.  Commands that
-        add no data, such as deletions, are allowed as long as the free space still
-        suffices to flush the store.
+        Check whether `command` may be proposed although a disk is full, or nearly so.
+        Commands that add no data, such as deletions, are allowed as long as the free
+        space still suffices to flush the store.
 
         @raise NoSpace: there is too little free space for the command.
         """
         full = self._disk.full or self.others_full
-        if full and not self._disk.has_reserve():
+        if not full:
+            if isinstance(command, Transaction) and not self._fits(
+                _deleted_ranges(command)
+            ):
+                raise NoSpaceForHistory(
+                    f"no space on the disk for {self._store.engines.directory} to copy"
+                    " so many deleted keys to the history",
+                    "Delete fewer keys at a time, or free some space.",
+                )
+            return
+        if not self._disk.has_reserve():
             raise NoSpace(str(full), "Free some space, or ask another member.")
-        if full and adds_data(command):
+        if adds_data(command):
             hint = "Delete keys or free some space, or ask another member."
             raise NoSpace(str(full), hint)
         if (
@@ -101,7 +128,7 @@ class WriteGate:
             # Deleted values are copied to the history, so more deletions could use up
             # the space that the next flush needs.
             raise NoSpace(str(full), "Retry; with --history 0, compact first.")
-        if full and isinstance(command, Transaction) and self._deletes_much(command):
+        if isinstance(command, Transaction) and self._deletes_much(command):
             raise NoSpaceForHistory(
                 str(full),
                 f"Delete at most {MAX_CHANGED_KEYS} keys and"
@@ -110,13 +137,35 @@ class WriteGate:
 
     def fit_to_space(self, command: EndLease) -> EndLease:
         """
-        Return `command` in a form that deletes few keys at a time if a disk is full.
+        Return `command` in a form that deletes few keys at a time if space is short.
         Unlike a deletion it cannot be refused, since the lease would never end.
         """
         is_full = self._disk.full or self.others_full
-        if is_full and self._store.known_version >= LARGE_CHANGES:
+        # The size of a lease's keys is unknown, so all keys stand in for them.
+        is_short = is_full or (self.is_tight and not self._fits([ALL_KEYS]))
+        if is_short and self._store.known_version >= LARGE_CHANGES:
             return evolve(command, is_short_of_space=True)
         return command
+
+    def _fits(self, deleted: Iterable[KeyRange]) -> bool:
+        """
+        Estimate whether the store can still be flushed after these ranges were deleted.
+        The reserve of a disk that is not full does not ensure that: it follows the size
+        of the compressed files, in which each key stands once.
+        """
+        store, room = self._store, self._disk.flush_room()
+        is_over = store.time_limit()
+        with suppress(EngineError):  # the engine has recorded it
+            for keys in deleted:
+                if keys.is_one_key:
+                    continue
+                begun = store.begin_usage(keys)
+                usage = _LARGEST_DELETION if begun is None else begun[0]
+                first = store.read(keys, 1, 1).found()
+                room -= _written_by_deletion(usage, len(first[0][0]) if first else 0)
+                if room < 0 or is_over():
+                    break
+        return room >= 0
 
     def _deletes_much(self, transaction: Transaction) -> bool:
         """
@@ -168,6 +217,8 @@ class WriteGate:
         """
         voters = ", ".join(map(str, self.full_voters()))
         self.others_full = voters and f"no space on the disks of members {voters}"
+        most = _written_by_deletion(_LARGEST_DELETION, MAX_KEY_BYTES)
+        self.is_tight = self._disk.flush_room() < most
         backlog = self._store.engine.backlog
         self.is_stalled = backlog >= FULL_BACKLOG
         # A hung flush stops writes at the log's bound, before the backlog is full.
@@ -189,6 +240,15 @@ class WriteGate:
         self.allowance = min(self.allowance, 0) + rate * seconds
         if self._is_behind:
             self._warnings.warn("backlog", self.why_slow)
+
+
+def _written_by_deletion(usage: Usage, key_bytes: int) -> int:
+    """
+    The approximate bytes that one command writes to the store when it deletes a range
+    with this `usage`, whose keys are about `key_bytes` long.
+    """
+    keys, size = min(usage.keys, MAX_DELETED_KEYS), min(usage.size, MAX_DELETED_BYTES)
+    return size + _KEY_COPIES * min(keys * key_bytes, size) + keys * _DELETED_KEY_BYTES
 
 
 def _deleted_ranges(transaction: Transaction) -> Iterator[KeyRange]:
