@@ -348,7 +348,7 @@ class Change:
     @ivar record: the new record; None if the key was deleted.
     @ivar previous: the key's mod_revision before the change; 0 if it was absent.
     @ivar replaced: the record before the change, if the watch asked for previous
-        records; None if the key was absent.
+        records; None if the key was absent, or a compaction has discarded the record.
     @ivar time_ms: when the change was proposed, by the proposer's clock, in
         milliseconds since 1970.
     """

@@ -29,7 +29,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvdb.common.key_range import KeyRange
 from kvdb.common.lanes import time_limit
-from kvdb.database import Change, CompactedRevision, Selection, SliceEncoder
+from kvdb.database import Change, CompactedRevision, SliceEncoder
 from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import Event
 from kvdb.store.revision_view import RevisionView
@@ -165,6 +165,7 @@ class LargeRevision:
     """
     A large revision that is being delivered to watches.
 
+    @ivar has_replaced: whether its view has the records that the revision replaced.
     @ivar users: the number of `LargeRevisions.acquire` calls that were not released.
     @ivar used_at: when a watch last took something of the revision, in seconds.
     @ivar last_slice: the changes that were read last, with their selection and number.
@@ -172,6 +173,7 @@ class LargeRevision:
 
     _owner: LargeRevisions
     revision: int
+    has_replaced: bool = False
     users: int = 0
     used_at: float = 0.0
     last_slice: tuple[SelectedChanges, int, Sequence[Change]] | None = None
@@ -182,7 +184,7 @@ class LargeRevision:
         """
         The point-in-time view from which the revision is read.
 
-        @raise CompactedRevision: the view was closed, and the revision is compacted.
+        @raise CompactedRevision: the view was closed, and the revision is swept.
         """
         return self._owner.view_of(self)
 
@@ -193,9 +195,11 @@ class LargeRevision:
             self.used_at = self._owner.clock.seconds()
         return self._last_part[1]
 
-    def select(self, selection: Selection, parts: Sequence[int]) -> SelectedChanges:
-        """The changes that `selection` selects, which are in the parts `parts`."""
-        wanted = selection.keys, selection.replaced
+    def select(
+        self, keys: KeyRange, with_replaced: bool, parts: Sequence[int]
+    ) -> SelectedChanges:
+        """The changes of `keys`, which are in the parts `parts`."""
+        wanted = keys, with_replaced and self.has_replaced
         if wanted not in self._selected:
             self._selected[wanted] = SelectedChanges(self._owner, self, *wanted, parts)
         return self._selected[wanted]
@@ -223,10 +227,6 @@ class LargeRevisions:
         """The number of revisions that keep the engine from deleting old files."""
         return len(self._views)
 
-    def is_reading_before(self, revision: int) -> bool:
-        """Whether a watch is still getting a large revision older than `revision`."""
-        return any(large.revision < revision for large in self._views)
-
     def acquire(self, revision: int) -> LargeRevision:
         """
         Keep `revision`, whose events the caller has just found in the store, readable
@@ -251,10 +251,10 @@ class LargeRevisions:
         """
         The view of `large`, which is opened again if it was closed.
 
-        @raise CompactedRevision: the view was closed, and the revision is compacted.
+        @raise CompactedRevision: the view was closed, and the revision is swept.
         """
         if large not in self._views:
-            if large.revision <= self._store.history_start:
+            if large.revision <= self._store.swept_revision:
                 raise CompactedRevision(f"revision {large.revision} has been compacted")
             self._open_view(large)
         return self._views[large]
@@ -263,6 +263,7 @@ class LargeRevisions:
         if len(self._views) >= MAX_VIEWS:
             self._close_view(min(self._views, key=lambda one: one.used_at))
         self._views[large] = RevisionView(self._store.engine, large.revision)
+        large.has_replaced = large.revision > self._store.oldest_state
         large.used_at = self.clock.seconds()
 
     def _close_view(self, large: LargeRevision) -> None:

@@ -335,7 +335,7 @@ class Node(PumpObserver):
                 network.connected,
                 self.backup_progress.shipped_index,
                 space=self.history_space,
-                is_watched_before=self.watches.large_revisions.is_reading_before,
+                is_watched=self.watches.need_compacted_history,
             ),
         )
 

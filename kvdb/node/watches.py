@@ -6,18 +6,20 @@ Watches: deliver changes of keys, in order, to the clients that asked for them.
                       +-- behind: reads history, a slice per turn
     Watches.watch() --+        |  (caught up)
                       +-- live: gets changes as they are applied
-                               |  (a revision is large)
-                      +-- sending: gets that revision in slices, and then is behind
-                               |  (its connection is full)
-                      +-- paused: only its position is kept
+                               |  (a change comes that it cannot take yet)
+                      +-- waiting: only its position is kept, and then it is behind
+
+A watch cannot take a change while it is paused, because its client does not read, or
+while it is getting a large revision in slices.  Until one of its keys changes, it keeps
+up with the store nevertheless.
 
 Rules:
 
 * a watch gets each revision with changes that it selects once, in order, without
   gaps; if that becomes impossible, it is ended with the reason;
-* a compaction ends no live watch, even if it is applied together with the changes.  A
-  watch that was live, and is delayed by a large revision, a snapshot or the bounds of a
-  turn, ends only if changes that it has not read yet are also swept from the engine;
+* a compaction ends a watch only if changes that it has not read yet are also swept from
+  the engine.  As in etcd, a watch that begins at the compacted revision gets its
+  changes without the records that they replaced;
 * there is no queue: changes not yet delivered are in the store's history, from which
   a watch that falls behind reads them;
 * all watches that are behind read history together, however many they are.  Those
@@ -28,8 +30,8 @@ Rules:
 * a large revision is delivered in slices, as each client reads it, and a compaction
   does not interrupt it (`kvdb.node.large_revisions`).  Watches of other keys wait only
   until its keys have been searched;
-* a paused watch waits for its reader indefinitely.  If its history was compacted in the
-  meantime, it ends when the reader returns;
+* a watch waits for its client indefinitely.  If its next change was swept in the
+  meantime, it ends when the client returns;
 * a client that leaks watches is refused before the others are;
 * in an outage, the watches that have asked for it end, since they wait for nothing.
 """
@@ -37,6 +39,7 @@ Rules:
 from __future__ import annotations
 
 import enum
+import math
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Sequence
 from typing import Final, TypeVar
@@ -104,6 +107,10 @@ MAX_STEPS_PER_TURN: Final = 128
 """The most steps that the delivery of large revisions takes in one reactor turn.  A
 step searches one part of a revision, or handles one slice for one watch."""
 
+AFTER_DELIVERY_SECONDS: Final = 5.0
+"""For this many seconds after a large revision was sent, waiting watches still delay
+the deletion of compacted history.  Their clients are busy with that revision."""
+
 PROGRESS_SECONDS: Final = 10.0
 """The default time between the notifications that give an up-to-date watch the current
 revision."""
@@ -118,14 +125,14 @@ _Kind = TypeVar("_Kind", bytes, KeyRange)
 class WatchState(enum.Enum):
     """
     Whether a watch gets changes as they are applied (`LIVE`), reads them from history
-    (`BEHIND`), gets a large revision in slices (`SENDING`), waits for its client to
-    read (`PAUSED`), or has ended.
+    (`BEHIND`), has stopped before a change that it cannot take yet (`WAITING`), or has
+    ended.
     """
 
     LIVE = enum.auto()
     BEHIND = enum.auto()
-    SENDING = enum.auto()
-    PAUSED = enum.auto()
+    WAITING = enum.auto()
+    PAUSED = WAITING  # its name in release 0.3.0
     ENDED = enum.auto()
 
 
@@ -215,9 +222,10 @@ class StoreWatch:
         the watch is up to date (state `LIVE`), this may lag behind the store's
         revision, because only changes of the watched keys advance it.
     @ivar place: the watch's place in the member's pool of watches.
-    @ivar delivery: the large revision after `position`, while the watch is getting it.
-    @ivar reads_unswept: whether the watch may read compacted history that is not swept
-        yet, because it was live and has since paused only within a large revision.
+    @ivar delivery: the large revision that the watch is getting, which `position`
+        already includes.
+    @ivar replaced_after: the revision after which changes come with the records that
+        they replaced, if the selection asks for them.
     """
 
     _watches: Watches
@@ -227,15 +235,23 @@ class StoreWatch:
     state: WatchState = WatchState.BEHIND
     delivery: Delivery | None = None
     place: Place = field(kw_only=True)
-    reads_unswept: bool = field(default=False, init=False)
+    replaced_after: int = field(default=0, kw_only=True)
+    is_paused: bool = field(default=False, init=False)
 
     @property
     def is_current(self) -> bool:
-        return self.state is WatchState.LIVE or self.state is WatchState.SENDING
+        return self.state is WatchState.LIVE or self.delivery is not None
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the watch can take no further change for now."""
+        return self.is_paused or self.delivery is not None
 
     @property
     def has_delivered_all(self) -> bool:
-        return self.state is WatchState.LIVE and not self._watches.is_store_ahead
+        return self.state is WatchState.LIVE and not (
+            self.is_busy or self._watches.is_store_ahead
+        )
 
     def pause(self) -> None:
         self._watches.pause(self)
@@ -323,6 +339,20 @@ def _discard(
     return not alike
 
 
+def _deliver_one_slice(watch: StoreWatch, changes: SelectedChanges) -> Iterator[None]:
+    """
+    Pass the few changes that `watch` selects in a large revision to `changed`.  The
+    listener sets the position back if it cannot take them yet.
+    """
+    while True:
+        position = watch.position
+        watch.listener.changed(changes.read(0))
+        if watch.position == position:
+            return
+        watch.position = position
+        yield
+
+
 def _deliver_whole(watch: StoreWatch, changes: SelectedChanges) -> Iterator[None]:
     """
     Collect a large revision, one slice in each step, and pass it to `changed`.  This
@@ -334,7 +364,6 @@ def _deliver_whole(watch: StoreWatch, changes: SelectedChanges) -> Iterator[None
         yield
         number += 1
         whole += changes.read(number)
-    watch.position = changes.revision
     watch.listener.changed(whole)
 
 
@@ -364,7 +393,7 @@ class Watches:
     _live: WatchIndex = field(factory=WatchIndex)
     _delivered_revision: int = 0
     _behind: dict[StoreWatch, None] = field(factory=dict)
-    _paused: dict[StoreWatch, None] = field(factory=dict)
+    _waiting: dict[StoreWatch, None] = field(factory=dict)
     _reading: WatchIndex = field(factory=WatchIndex)
     _cursor: int = 0
     _goal: int = 0
@@ -374,10 +403,11 @@ class Watches:
     _leaderless_since: float | None = None
     _lane: Lane = field(init=False)  # for reading history, which may be on the disk
     large_revisions: LargeRevisions = field(init=False)
+    # The watches that are getting a large revision, and are not paused
     _sending: OrderedDict[StoreWatch, None] = field(init=False, factory=OrderedDict)
     _live_search: Search | None = field(init=False, default=None)
     _past_search: Search | None = field(init=False, default=None)
-    _pass_reads_unswept: bool = field(init=False, default=False)
+    _delivery_ended_at: float = field(init=False, default=-math.inf)
     _engine: Engine = field(init=False)  # a snapshot gives the store another one
 
     def __attrs_post_init__(self) -> None:
@@ -387,16 +417,15 @@ class Watches:
         self._delivered_revision = self.store.revision
 
     def __len__(self) -> int:
-        waiting = len(self._behind) + len(self._sending) + len(self._paused)
-        return len(self._live.watches) + waiting
+        return len(self._live.watches) + len(self._behind) + len(self._waiting)
 
     def _all(self) -> list[StoreWatch]:
-        return [*self._live.watches, *self._behind, *self._sending, *self._paused]
+        return [*self._live.watches, *self._behind, *self._waiting]
 
     @property
     def paused(self) -> int:
         """The number of watches that are paused until their clients read more."""
-        return len(self._paused)
+        return sum(watch.is_paused for watch in self._all())
 
     @property
     def is_store_ahead(self) -> bool:
@@ -413,12 +442,36 @@ class Watches:
 
     def slow(self) -> Iterator[SlowWatch]:
         """Yield the watches that are catching up, or wait for their clients to read."""
-        for watch in (*self._behind, *self._sending, *self._paused):
-            position = watch.position
-            if watch in self._reading.watches:
-                position = max(position, self._cursor)
-            behind = max(0, self.store.revision - position)
-            yield SlowWatch(watch.selection, behind, watch.state is WatchState.PAUSED)
+        for watch in self._all():
+            if watch.state is not WatchState.LIVE or watch.is_busy:
+                position = self._read_up_to(watch)
+                if watch.delivery is not None:
+                    position = watch.delivery.large.revision - 1
+                behind = max(0, self.store.revision - position)
+                yield SlowWatch(watch.selection, behind, watch.is_paused)
+
+    def _read_up_to(self, watch: StoreWatch) -> int:
+        """The revision up to which `watch` needs nothing more from the history."""
+        if watch.state is WatchState.LIVE:
+            return max(watch.position, self._delivered_revision)
+        if watch in self._reading.watches:
+            return max(watch.position, self._cursor)
+        return watch.position
+
+    def need_compacted_history(self) -> bool:
+        """
+        Whether a watch is about to read history that is compacted, but not swept yet.
+        One that waits for its client counts only around the delivery of a large
+        revision, which takes even a prompt client a while.
+        """
+        needed = range(self.store.swept_revision, self.store.compacted_revision)
+        if self._live.watches and self._delivered_revision in needed:
+            return True
+        watches = list(self._behind)
+        since_delivery = self.clock.seconds() - self._delivery_ended_at
+        if self.large_revisions.open_views or since_delivery < AFTER_DELIVERY_SECONDS:
+            watches += self._waiting
+        return any(self._read_up_to(watch) in needed for watch in watches)
 
     def watch(
         self, selection: Selection, since: int | None, listener: WatchListener
@@ -436,7 +489,14 @@ class Watches:
                 limit=Limit.WATCHES,
             )
         self.by_client[selection.user, selection.address] += 1
-        watch = StoreWatch(self, selection, listener, position, place=place)
+        watch = StoreWatch(
+            self,
+            selection,
+            listener,
+            position,
+            place=place,
+            replaced_after=self.store.compacted_revision,
+        )
         if selection.ends_in_outage:
             self._ending_in_outage[watch] = None
         self._place(watch)
@@ -452,18 +512,22 @@ class Watches:
 
     def pause(self, watch: StoreWatch) -> None:
         """Stop delivering to `watch`, whose client accepts no more data for now."""
-        if watch.state not in (WatchState.PAUSED, WatchState.ENDED):
-            if watch.state is WatchState.LIVE:
-                watch.position = max(watch.position, self._delivered_revision)
-            self._remove(watch)
-            watch.state = WatchState.PAUSED
-            if watch.delivery is None:
-                watch.reads_unswept = False
-            self._paused[watch] = None
+        watch.is_paused = True
+        self._sending.pop(watch, None)
 
     def resume(self, watch: StoreWatch) -> None:
         """Continue a paused watch, beginning with the changes that it has missed."""
-        if watch.state is WatchState.PAUSED:
+        watch.is_paused = False
+        self._proceed(watch)
+
+    def _proceed(self, watch: StoreWatch) -> None:
+        """Let `watch` send what it has to send, unless it is paused."""
+        if watch.is_paused:
+            return
+        if watch.delivery is not None:
+            self._sending[watch] = None
+            self._wake()
+        elif watch.state is WatchState.WAITING:
             self._remove(watch)
             self._place(watch)
 
@@ -478,13 +542,8 @@ class Watches:
             self._end_delivery(watch)
 
     def _place(self, watch: StoreWatch) -> None:
-        if watch.delivery is not None:
-            watch.state = WatchState.SENDING
-            self._sending[watch] = None
-            self._wake()
-        elif watch.position >= self._delivered_revision == self.store.revision:
+        if watch.position >= self._delivered_revision == self.store.revision:
             watch.state = WatchState.LIVE
-            watch.reads_unswept = True
             self._live.add(watch)
             self._progress_due[watch] = self.clock.seconds() + self.progress_seconds
         else:
@@ -500,10 +559,14 @@ class Watches:
             del self._behind[watch]
             if watch in self._reading.watches:
                 self._reading.remove(watch)
-        elif watch.state is WatchState.SENDING:
-            del self._sending[watch]
         else:
-            del self._paused[watch]
+            del self._waiting[watch]
+
+    def _wait_before(self, watch: StoreWatch, revision: int) -> None:
+        """Keep `watch` before `revision`, whose changes it cannot take yet."""
+        self._remove(watch)
+        watch.position, watch.state = revision - 1, WatchState.WAITING
+        self._waiting[watch] = None
 
     def _end(self, watch: StoreWatch, error: DatabaseError) -> None:
         self.cancel(watch)
@@ -638,9 +701,15 @@ class Watches:
                     continue  # ended by another watch's listener
                 if watch.position >= revision:
                     continue  # delivered before it fell behind
+                if watch.is_busy:
+                    self._wait_before(watch, revision)
+                    continue
                 if turn.is_full:
                     return False
-                wanted = numbers, watch.selection.replaced
+                with_replaced = watch.selection.replaced and revision > max(
+                    watch.replaced_after, self.store.oldest_state
+                )
+                wanted = numbers, with_replaced
                 changes = made.get(wanted)
                 if changes is None:
                     if is_past and made and self.clock.seconds() > deadline:
@@ -656,6 +725,8 @@ class Watches:
                 self.told_events += len(changes)
                 turn.count(changes)
                 watch.listener.changed(changes)
+                if watch.position < revision:  # the listener could not take them
+                    self._wait_before(watch, revision)
         return True
 
     def ticked(self, has_leader: bool, patience: float) -> None:
@@ -684,13 +755,14 @@ class Watches:
 
     def _notify_progress(self, now: float) -> None:
         for _ in range(min(MAX_PROGRESS_PER_TICK, len(self._progress_due))):
-            # A notification can fill a stream, which then pauses all of its watches.
+            # A notification can close a stream, which then ends all of its watches.
             watch = next(iter(self._progress_due), None)
             if watch is None or self._progress_due[watch] > now:
                 return
             del self._progress_due[watch]
             self._progress_due[watch] = now + self.progress_seconds
-            watch.listener.progress(self._delivered_revision)
+            if not watch.is_busy:
+                watch.listener.progress(self._delivered_revision)
 
     def stop(self) -> None:
         """
@@ -755,27 +827,23 @@ class Watches:
         self, watch: StoreWatch, revision: int, parts: Sequence[int]
     ) -> None:
         """Make `watch` get its changes in the `parts` of `revision` in slices."""
+        if watch.is_busy:
+            self._wait_before(watch, revision)
+            return
         large = self.large_revisions.acquire(revision)
-        changes = large.select(watch.selection, parts)
-        self._remove(watch)
-        watch.position = revision - 1
+        with_replaced = watch.selection.replaced and revision > watch.replaced_after
+        changes = large.select(watch.selection.keys, with_replaced, parts)
+        watch.position = revision
         watch.delivery = Delivery(large, self._steps(watch, changes))
-        self._place(watch)
+        self._proceed(watch)
 
     def _steps(self, watch: StoreWatch, changes: SelectedChanges) -> Iterator[None]:
-        if not changes.is_last(0):
-            if hasattr(watch.listener, "changed_in_slices"):
-                yield from watch.listener.changed_in_slices(changes)
-            else:
-                yield from _deliver_whole(watch, changes)
-            watch.position = changes.revision
-        # A watch that selects little of the revision gets that in the usual way.  Its
-        # listener sets the position back if it cannot take the changes yet.
-        while watch.position < changes.revision:
-            watch.position = changes.revision
-            watch.listener.changed(changes.read(0))
-            if watch.position < changes.revision:
-                yield
+        if changes.is_last(0):
+            yield from _deliver_one_slice(watch, changes)
+        elif hasattr(watch.listener, "changed_in_slices"):
+            yield from watch.listener.changed_in_slices(changes)
+        else:
+            yield from _deliver_whole(watch, changes)
         self.told_events += changes.count
 
     def _send_slices(self) -> None:
@@ -789,14 +857,14 @@ class Watches:
             watch = next(iter(self._sending))
             self._sending.move_to_end(watch)
             assert watch.delivery is not None, "a watch is sending without a revision"
+            revision = watch.delivery.large.revision
             try:
                 next(watch.delivery.steps)
             except StopIteration:
                 self._end_delivery(watch)
-                if watch.state is WatchState.SENDING:
-                    self._remove(watch)
-                    self._place(watch)
+                self._proceed(watch)
             except CompactedRevision:
+                watch.position = revision - 1
                 self._end_compacted(watch)
             except (EngineDamaged, EngineUnreadable) as error:
                 self._end(watch, error)
@@ -805,6 +873,8 @@ class Watches:
         if watch.delivery is not None:
             self.large_revisions.release(watch.delivery.large)
             watch.delivery = None
+            self._sending.pop(watch, None)
+            self._delivery_ended_at = self.clock.seconds()
 
     # History.
 
@@ -851,12 +921,14 @@ class Watches:
                     self._place(watch)
 
     def _begin_pass(self) -> None:
-        store = self.store
         for watch in list(self._behind):
-            start = store.swept_revision if watch.reads_unswept else store.history_start
-            if watch.position < start:
+            if watch not in self._behind or watch.position >= self.store.swept_revision:
+                continue
+            if watch.is_busy:
+                # It gets the rest of its large revision first.
+                self._wait_before(watch, watch.position + 1)
+            else:
                 self._end_compacted(watch)
-        self._pass_reads_unswept = any(watch.reads_unswept for watch in self._behind)
         for watch in self._behind:
             self._reading.add(watch)
         self._cursor = min((watch.position for watch in self._behind), default=0)
@@ -890,9 +962,7 @@ class Watches:
             return search.large.revision
         turn = Turn()
         count = 0
-        past = self.store.event_parts(
-            self._cursor, just_applied=self._pass_reads_unswept
-        )
+        past = self.store.event_parts(self._cursor, just_applied=True)
         for revision, events, _, parts in past:
             if count >= SLICE_EVENTS or not self._reading.watches:
                 return revision - 1

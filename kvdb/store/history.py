@@ -9,14 +9,16 @@ The history of keys: replaced records, and the events that replaced them.
 ``h``  revision, number of the part, count of   a part of the events of a large
        the parts                                revision
 ``b``  revision                                 bytes of history written up to it;
-                                                one such mark for each `MARK_BYTES`
+                                                one such mark for each `MARK_BYTES`,
+                                                and one before a larger entry
 =====  =======================================  ==================================
 
-Compaction only advances `compacted`; the space is reclaimed later, in slices.
+Compaction only advances `compacted`; the space is reclaimed ("swept") later, in slices.
+The events of the compacted revision stay, as in etcd, but the records that they have
+replaced belong to the revision before, and go.
 
 Rules: the state and the changes of revision `compacted` can be read, but nothing older,
-even if its space has not been reclaimed ("swept") yet; the size of the history is known
-without reading it.
+even if it has not been swept yet; the size of the history is known without reading it.
 """
 
 from __future__ import annotations
@@ -192,6 +194,10 @@ class History:
     @ivar has_unswept_parts: whether some parts of the revision `swept` are yet to be
         removed.  That revision counts as swept from its first removed part on, so that
         nobody reads the rest.
+    @ivar _next_part: the revision whose replaced records are being swept although its
+        events stay, and its first part that is not done.  It is not stored: repeating
+        that work after a restart does no harm.
+    @ivar fully_swept: the last compacted revision for which that work was finished.
     """
 
     compacted: int = 0
@@ -203,6 +209,8 @@ class History:
     _events: list[bytes] = field(factory=list)
     _records_bytes: int = 0
     has_unswept_parts: bool = field(default=False, kw_only=True)
+    _next_part: tuple[int, int] = field(default=(0, 0), kw_only=True)
+    fully_swept: int = field(default=0, init=False)
 
     @classmethod
     def load(
@@ -211,7 +219,10 @@ class History:
         """Create the history of a store that has recorded these counters."""
         name = b"h" + _U64.pack(swept)
         has_parts = any(batch.engine.scan(name + b"\0", name + b"\xff"))
-        return cls(compacted, swept, written, has_unswept_parts=has_parts)
+        next_part = min(swept + 1, compacted), 0  # an earlier run may have begun it
+        return cls(
+            compacted, swept, written, has_unswept_parts=has_parts, next_part=next_part
+        )
 
     # Recording changes while an entry is applied.
 
@@ -306,11 +317,15 @@ class History:
         self._events[:] = [b"".join((*self._events, events))]
         return len(self._events[0])
 
-    def end_entry(self, batch: WriteBatch, revision: int) -> None:
+    def end_entry(
+        self, batch: WriteBatch, revision: int, start: int | None = None
+    ) -> None:
         """
         Add the put and delete events of the log entry being applied to the write batch,
         as one record.  The record is stored under `revision`, the revision of the
         entry's last change.  A large revision gets records of its own.
+
+        @param start: the revision before the entry, if a large entry gets a mark there.
         """
         if self._events:
             before = self.written
@@ -323,6 +338,9 @@ class History:
             if before // MARK_BYTES != self.written // MARK_BYTES:
                 mark = _U64.pack(self.written)
                 batch.changes[b"b" + _U64.pack(revision)] = mark
+                if start is not None and self.written - before > MARK_BYTES:
+                    # Sizes are counted from a mark, and would leave this entry out.
+                    batch.changes[b"b" + _U64.pack(start)] = _U64.pack(before)
             self._events.clear()
             self._records_bytes = 0
 
@@ -446,13 +464,15 @@ class History:
     def replaced(self, batch: WriteBatch, event: Event) -> Record | None:
         """
         The record that a key had before the put or delete `event`; None if the key did
-        not exist.  The record is available as long as the event is, because both are
-        removed together.
+        not exist.
+
+        @raise CompactedRevision: the record was swept; see `oldest_state`.
         """
         if not event.previous:
             return None
         data = batch.engine.get(history_key(event.key, event.previous))
-        assert data, f"the record of revision {event.previous} was swept too early"
+        if not data:
+            raise CompactedRevision(f"revision {event.previous} has been compacted")
         return decode_record(data)
 
     # Compaction.
@@ -468,7 +488,7 @@ class History:
 
     def swept_bytes(self, batch: WriteBatch) -> int:
         """The approximate size of all history that was ever swept, in bytes."""
-        for _, written in self._marks(batch, self.swept + 1):
+        for _, written in self._marks(batch, max(self.swept, self.fully_swept)):
             return written
         return self.written
 
@@ -487,12 +507,12 @@ class History:
                 break
         return last
 
-    def _marks(self, batch: WriteBatch, after: int) -> Iterator[tuple[int, int]]:
+    def _marks(self, batch: WriteBatch, first: int) -> Iterator[tuple[int, int]]:
         """
-        Yield the revisions above `after` at which the history's size was recorded
+        Yield the revisions from `first` on at which the history's size was recorded
         (about once per MiB), each with the total bytes of history written up to it.
         """
-        low, high = b"b" + _U64.pack(after + 1), b"b" + _U64.pack(_MAX_REVISION)
+        low, high = b"b" + _U64.pack(first), b"b" + _U64.pack(_MAX_REVISION)
         for key, data in batch.engine.scan(low, high):
             yield _U64.unpack(key[1:])[0], _U64.unpack(data)[0]
 
@@ -514,10 +534,16 @@ class History:
         return max(self.compacted - 1, self.swept)
 
     @property
+    def oldest_state(self) -> int:
+        """
+        The oldest revision whose state is still whole in the storage engine.  Each
+        later event still has the record that it replaced.
+        """
+        return max(self.swept, self._next_part[0])
+
+    @property
     def is_swept(self) -> bool:
-        """
-        Whether all compacted history has also been deleted from the storage engine.
-        """
+        """Whether `sweep` has deleted all that precedes the compacted revision."""
         return self.swept >= self.compacted - 1 and not self.has_unswept_parts
 
     def sweep(
@@ -547,24 +573,65 @@ class History:
                 goal, number, parts = decode_events_name(name[1:])
                 has_parts = number < parts - 1
                 break
-        low, high = b"b" + _U64.pack(self.swept + 1), b"b" + _U64.pack(goal + 1)
+        low, high = b"b" + _U64.pack(self.swept), b"b" + _U64.pack(goal)
         marks = [key for key, _ in batch.engine.scan(low, high)]
         for entry in entries.values():
             self._sweep_entry(batch, entry)
         batch.changes.update(dict.fromkeys([*entries, *marks]))
         self.swept, self.has_unswept_parts = goal, has_parts
 
+    def sweep_replaced(
+        self, batch: WriteBatch, max_events: int, is_over: Callable[[], bool]
+    ) -> None:
+        """
+        Once `sweep` is done, add to the write batch the deletion of about `max_events`
+        records that were replaced by the events which it has left: those of the
+        compacted revision, and earlier ones in the same engine record.
+
+        @param is_over: asked after each record of events whether to stop early.
+        """
+        goal = self.compacted
+        first = self._next_part[1] if self._next_part[0] == goal else 0
+        low = part_key(goal, first, 0) if first else b"h" + _U64.pack(goal)
+        # Read everything first, so that a failed read changes nothing.
+        found: list[tuple[int, list[Event]]] = []
+        number, parts = 0, 1
+        for name, data in batch.engine.scan(low, b"i"):
+            entry = [one for one in decode_entry(name, data) if one[0] <= goal]
+            if not entry:
+                break  # the revision was advanced or restored, and has no events
+            found += entry
+            _, number, parts = decode_events_name(name[1:])
+            if (
+                number == parts - 1
+                or len(found) * PART_EVENTS >= max_events
+                or is_over()
+            ):
+                break
+        # A key's history shows its deletion at the compacted revision.  A large one
+        # does without, since its keys would take twice the space that they took before.
+        self._sweep_entry(batch, found, keeps_deletions=parts == 1)
+        self._next_part = goal, number + 1
+        if number == parts - 1:
+            self.fully_swept = goal
+
     def _sweep_entry(
-        self, batch: WriteBatch, entry: Sequence[tuple[int, Sequence[Event]]]
+        self,
+        batch: WriteBatch,
+        entry: Sequence[tuple[int, Sequence[Event]]],
+        *,
+        keeps_deletions: bool = False,
     ) -> None:
         """
         Add to the write batch the deletion of the past records of keys that only the
         put and delete events in `entry` need.
+
+        @param keeps_deletions: keep the empty records that stand for deletions.
         """
         changes = batch.changes
         for revision, events in entry:
             for event in events:
                 if event.previous:
                     changes[history_key(event.key, event.previous)] = None
-                if event.operation is CommandType.DELETE:
+                if event.operation is CommandType.DELETE and not keeps_deletions:
                     changes[history_key(event.key, revision)] = None

@@ -13,6 +13,7 @@ The numbers below are those versions::
     7      release 0.4.0: renewals through the leader, long frames in parts, layout 2 of
            continuous backups; no new command or store format
     8      release 0.5.0: large deletions at one revision, abandoned leases, replicas
+    9      release 0.6.0: the records that the compacted revision replaced are swept
 
 A member stops at a command that it does not know, and cannot open a later format.  So a
 command is proposed, and a format used, only once all members know it
@@ -67,10 +68,10 @@ from kvdb.store.transaction import (
 MIN_VERSION: Final = 1
 """The oldest version of the peer protocol that this release speaks."""
 
-MAX_VERSION: Final = 8
+MAX_VERSION: Final = 9
 """The newest version of the peer protocol that this release speaks."""
 
-NEWEST_STORED_VERSION: Final = 8
+NEWEST_STORED_VERSION: Final = 9
 """
 The newest version of the peer protocol that adds a command or a format, and so the
 newest that a store records.  What later versions add concerns only the two members of
@@ -103,7 +104,11 @@ The command that raises the store to the newest format, which records that all m
 support the peer protocol version `NEWEST_STORED_VERSION`.
 """
 
-RECORDING_COMMANDS: Final[Sequence[Command]] = (NEWEST, RenewLeases(()))
+RECORDING_COMMANDS: Final[Sequence[Command]] = (
+    NEWEST,
+    RecordVersion(8),
+    RenewLeases(()),
+)
 """
 The commands that change no data and raise the store's format, the newest first.
 Members propose the first one that all of them know.  Version 6 has no `RecordVersion`,
@@ -195,6 +200,13 @@ The first protocol version in which one command may delete `MAX_DELETED_KEYS` ke
 set `MAX_PUT_KEYS`, instead of `MAX_CHANGED_KEYS` each.
 """
 
+FULL_SWEEP_FORMAT: Final = 6
+"""
+The first store format in which the records that the compacted revision replaced are
+swept, while its events stay.  Earlier releases assert that each event has its record,
+and could get a store without them in a snapshot.
+"""
+
 REPLICAS_VERSION: Final = 8
 """
 The first protocol version with replicas, the learners that are promoted only on
@@ -240,7 +252,7 @@ From this version on, the state hashes that members compare also leave out why a
 was refused.
 """
 
-STORE_FORMATS: Final[Mapping[int, int]] = {1: 1, 2: 4, 3: 5, 4: 6, 5: 8}
+STORE_FORMATS: Final[Mapping[int, int]] = {1: 1, 2: 4, 3: 5, 4: 6, 5: 8, 6: 9}
 """
 The first protocol version that can open each store format.  Snapshots and backups
 contain a store, so the table also applies to them.
@@ -265,6 +277,7 @@ RECORD_FORMATS: Final[Mapping[int, frozenset[bytes]]] = {
     3: frozenset(),
     4: frozenset({b"mi"}),
     5: frozenset(),
+    6: frozenset(),
 }
 """
 The kinds of records that each store format adds, by the prefixes of their keys in the

@@ -100,6 +100,7 @@ from kvdb.store.pair_kinds import check_kinds, kind_of
 from kvdb.store.ranges.key_index import KeyIndex
 from kvdb.store.releases import (
     ALARM_STOPS_GRANTS,
+    FULL_SWEEP_FORMAT,
     NEWEST_STORED_VERSION,
     REPLICAS_VERSION,
     STORE_FORMATS,
@@ -404,6 +405,7 @@ class Store(StoreReads):
                 prepared = result
             commands, plan = prepared
             index, term = entry.index, entry.term
+            start = keys.revision if self.format_version >= FULL_SWEEP_FORMAT else None
             for decoded in commands:
                 match decoded:
                     case (envelope, command):
@@ -433,7 +435,7 @@ class Store(StoreReads):
                             packed = _OUTCOME.pack(outcome.status, outcome.revision)
                             rolling_hash.fold(packed)
                 settled.append((session, sequence, outcome))
-            self._history.end_entry(batch, keys.revision)
+            self._history.end_entry(batch, keys.revision, start)
             rolling_hash.ended(index)
             if batch.long_write is not None:
                 break  # the next entry would not see it
@@ -672,12 +674,16 @@ class Store(StoreReads):
         @param is_over: whether to stop early; by default the `time_limit` decides.
         @return: whether compacted events remain to be deleted.
         """
-        history = self._history
-        if history.is_swept:
+        if self.is_swept:
             return False
-        history.sweep(self._batch, max_events, is_over=is_over or self.time_limit())
-        self._write_batch(self.applied_index, self.applied_term)
-        return not history.is_swept
+        history, is_over = self._history, is_over or self.time_limit()
+        if not history.is_swept:
+            history.sweep(self._batch, max_events, is_over=is_over)
+            self._write_batch(self.applied_index, self.applied_term)
+        if history.is_swept and self.format_version >= FULL_SWEEP_FORMAT:
+            history.sweep_replaced(self._batch, max_events, is_over)
+            self._batch.write()
+        return not self.is_swept
 
     def take_joined(self) -> int:
         """

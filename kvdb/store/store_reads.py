@@ -30,7 +30,7 @@ from kvdb.store.ranges.key_index import Usage
 from kvdb.store.ranges.range_part import PART_BYTES, PART_KEYS, RangePart, parts_of
 from kvdb.store.ranges.range_view import RangeView
 from kvdb.store.ranges.shared_views import SharedViews
-from kvdb.store.releases import STORE_FORMATS
+from kvdb.store.releases import FULL_SWEEP_FORMAT, STORE_FORMATS
 from kvdb.store.transaction import Transaction
 from kvdb.store.transactor import transact
 from kvdb.telemetry.limits import Limit
@@ -126,6 +126,14 @@ class StoreReads:
         compacted ones.
         """
         return self._history.swept
+
+    @property
+    def oldest_state(self) -> int:
+        """
+        The revision after which the storage engine still has the record that each
+        change has replaced, even if it is compacted.
+        """
+        return self._history.oldest_state
 
     def get(self, key: bytes, revision: int | None = None) -> Record | None:
         """
@@ -299,7 +307,9 @@ class StoreReads:
         """
         Whether all compacted history has also been deleted from the storage engine.
         """
-        return self._history.is_swept
+        if self.format_version < FULL_SWEEP_FORMAT:
+            return self._history.is_swept
+        return self._history.fully_swept == self._history.compacted
 
     def keys_of_lease(self, lease_id: int, after: bytes, limit: int) -> Sequence[bytes]:
         """
@@ -391,7 +401,9 @@ class StoreReads:
         callers check it beforehand with `admit_range`.
         """
         views, read = self.shared_views, revision - 1
-        shared = views.acquire(self.engine, self.revision, self._history.swept, read)
+        shared = views.acquire(
+            self.engine, self.revision, self._history.oldest_state, read
+        )
         view = RangeView(
             read, self._keys.index, shared, views, self.open_ranges.discard
         )

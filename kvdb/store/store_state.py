@@ -14,7 +14,7 @@ from typing import Final
 
 STATE_KEY: Final = b"ms"
 
-STORE_FORMAT: Final = 5
+STORE_FORMAT: Final = 6
 """
 The newest store format that this release reads and writes.
 
@@ -23,7 +23,7 @@ the names of members.  Format 3 added jumps in the revision (`AdvanceRevision`).
 4 raised the number of keys that a transaction may compare, and added the record which
 says that clients of etcd see member ids with their bits rotated.  Format 5 raised the
 number of keys that one command may change, and keeps the events of a large revision in
-several records.
+several records.  Format 6 drops the records that the compacted revision replaced.
 """
 
 BOOTSTRAP_INDEX: Final = 1

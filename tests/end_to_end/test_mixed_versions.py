@@ -7,8 +7,8 @@ between members, and with a continuous backup on every member whose code has one
 `make slow` takes the oldest state without options, and the newest that speaks an
 earlier protocol as in production.  `make release` takes all.
 
-A second test uses the features whose commands have changed since 0.4.0, beside members
-of that release and after the upgrade.
+Further tests use what has changed since 0.4.0 and since 0.5.0, beside members of those
+releases and after the upgrade.
 """
 
 import itertools
@@ -16,8 +16,10 @@ import json
 import os
 import ssl
 import threading
+from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from urllib.request import urlopen
 
 import pytest
 
@@ -445,6 +447,52 @@ def test_the_features_of_format_5_wait_for_the_last_member(tmp_path, tmp_path_fa
     finally:
         cluster.end()
     assert restored_by(earlier, tmp_path / "before.backup") == saved
+
+
+def previous_records(node, revision):
+    """How many of `delete_many`'s events at `revision` a watch gets with `prev_kv`."""
+    low, high = (b64encode(key).decode() for key in (b"/many/", b"/many0"))
+    watch = {"key": low, "range_end": high, "start_revision": revision, "prev_kv": True}
+    body = json.dumps({"create_request": watch}).encode()
+    with urlopen(f"{node.url}/v3/watch", body, PATIENCE) as stream:
+        assert json.loads(stream.readline())["result"]["created"]
+        events = json.loads(stream.readline())["result"]["events"]
+    assert len(events) == LARGE
+    return sum("prev_kv" in event for event in events)
+
+
+def test_the_sweep_of_format_6_waits_for_the_last_member(tmp_path, tmp_path_factory):
+    tree = code_of("67e655b", tmp_path_factory.mktemp("0.5.0"))
+    earlier, current = Code(tree, []), Code(None, [])
+    cluster = LocalCluster(tmp_path, [])
+    cluster.prepare(2)
+    nodes = cluster.nodes
+    try:
+        current.start(nodes[1])
+        earlier.start(nodes[2])
+        for node in nodes.values():
+            node.wait_ready()
+        post(nodes[1], "/_/leader", {"id": 1})
+        until(lambda: delete_many(nodes[1]) == 1, "the store has format 5")
+        revision = nodes[1].status()["revision"]
+        post(nodes[1], "/v3/kv/compaction", {"revision": revision, "physical": True})
+        replica = add_learner(cluster, nodes[1])  # which begins with a snapshot
+        earlier.start(replica)
+        replica.wait_ready()
+        assert [previous_records(n, revision) for n in nodes.values()] == [
+            0,
+            LARGE,
+            LARGE,
+        ]
+
+        for node in (nodes[2], replica):
+            restart(node, current)
+        until(lambda: "all members are upgraded: what" in replica.log, "it is upgraded")
+        assert previous_records(replica, revision) == 0
+        nodes[1].ask("PUT", "/key", b"value")
+        check_agreement(cluster)
+    finally:
+        cluster.end()
 
 
 def restored_by(code, backup):

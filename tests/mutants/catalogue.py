@@ -838,8 +838,8 @@ MUTANTS: Final = (
     Mutant(
         "a restart forgets the unswept parts of a revision",
         "store/history.py",
-        "has_unswept_parts=has_parts)",
-        "has_unswept_parts=False)",
+        "has_unswept_parts=has_parts,",
+        "has_unswept_parts=False,",
         tests="tests/store/test_preparation.py",
     ),
     Mutant(
@@ -1808,8 +1808,8 @@ MUTANTS: Final = (
     Mutant(
         "progress is told while a watch of the stream is behind",
         "etcd/services/watch.py",
-        "        if not self._queued_requests and all(\n",
-        "        if not self._queued_requests and any(\n",
+        "self._responses.is_full) and all(\n",
+        "self._responses.is_full) and any(\n",
         tests="tests/etcd/services/test_watch.py",
     ),
     Mutant(
@@ -1900,7 +1900,7 @@ MUTANTS: Final = (
     Mutant(
         "a full disk refuses deletions",
         "node/writes/write_gate.py",
-        "if full and adds_data(command):",
+        "if adds_data(command):",
         "if full:",
         tests="tests/node/writes/test_write_gate.py",
     ),

@@ -429,3 +429,55 @@ def test_a_live_watch_reads_unswept_history_after_a_large_revision(kind, is_swep
         assert [type(error) for error in listener.errors] == [CompactedRevision]
     else:
         assert (listener.calls, listener.errors) == ([world.keys, [b"/k/next"]], [])
+
+
+@every_api
+@pytest.mark.parametrize("shape", [MANY_KEYS, LONG_VALUES, (1, 10)])
+def test_a_watch_that_has_missed_nothing_outlasts_a_compaction(kind, shape):
+    world = World(*shape)
+    client = kind(world)
+    client.watch()
+    client.allow(1)
+    world.delete()
+    world.run()
+    world.compact()
+    world.compact()
+    client.allow(None)
+    assert client.deletions() == [(key, world.value) for key in world.keys]
+    world.database.write(Put(b"/k/next", b""))
+    assert (len(world.watches), world.watches.told_events) == (1, len(world.keys) + 1)
+
+
+def test_quiet_watches_of_a_full_stream_outlast_a_compaction():
+    world = World(1, 10)
+    client = GrpcClient(world)
+    client.watch()
+    client.create(b"/quiet", b"")
+    client.create(b"/unwatched", b"", filters=[WatchCreateRequest.NOPUT])
+    client.allow(1)
+    world.delete()
+    world.compact()
+    world.compact()
+    client.allow(None)
+    world.database.write(Put(b"/quiet", b""))
+    found = [(one.watch_id, one.canceled) for one in client.responses()]
+    assert found == [(0, False), (1, False)]
+
+
+@every_api
+@every_shape
+@pytest.mark.parametrize("slices", [0, 2, 99])
+def test_the_compacted_revision_has_no_previous_values(kind, shape, slices):
+    world = World(*shape)
+    world.delete()
+    world.database.write(Compact(world.revision))
+    for _ in range(slices):
+        world.database.store.compact_slice(1)
+    client = kind(world)
+    client.watch(world.revision - 1)
+    world.run()
+    if kind is EventClient:
+        _ready, end = client.written
+        assert end.startswith(b"event: end") and b'"status": 410' in end
+    else:
+        assert client.deletions() == [(key, b"") for key in world.keys]

@@ -232,6 +232,7 @@ class WatchesTests(SynchronousTestCase):
         heard.capacity = 1
         world.put(b"/a", b"/b", b"/c")
         world.carry_out(Compact(4))
+        world.store.compact_slice(100)
         heard.watch.resume()
         world.turns()
         self.assertEqual(heard.revisions, [2])
@@ -245,6 +246,7 @@ class WatchesTests(SynchronousTestCase):
         late = world.listen(since=2 * module.SLICE_EVENTS + 1, key=b"/a")
         world.turn()  # the first slice
         world.carry_out(Compact(2 * module.SLICE_EVENTS + 2))
+        world.store.compact_slice(10_000)
         world.turns()
         self.assertIsInstance(early.end, CompactedRevision)
         self.assertIsNone(late.end)
@@ -521,7 +523,8 @@ def test_a_watch_that_is_placed_while_the_store_is_ahead(since, is_resumed):
         heard.watch.resume()
     else:
         heard = world.listen(since)
-    assert since == 4 or not heard.watch.is_current
+    assert since == 4 or not heard.watch.has_delivered_all
+    world.watches.applied()
     world.turns()
     assert (heard.revisions, heard.watch.is_current) == ([2, 3, 4][since - 1 :], True)
 

@@ -97,7 +97,7 @@ class Rows(SynchronousTestCase):
     def test_the_newest_store_records_the_newest_version(self) -> None:
         """Otherwise a member that is down would block what it is known to have."""
         self.assertEqual(
-            STORE_FORMATS[store_state.STORE_FORMAT], max(COMMAND_VERSIONS.values())
+            STORE_FORMATS[store_state.STORE_FORMAT], releases.NEWEST_STORED_VERSION
         )
         self.assertEqual(since(releases.NEWEST), releases.NEWEST_STORED_VERSION)
         self.assertLessEqual(max(COMMAND_VERSIONS.values()), MAX_VERSION)

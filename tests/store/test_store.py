@@ -203,7 +203,7 @@ class WritesTests(StoreTestCase):
     def test_a_store_of_a_later_release_is_refused(self) -> None:
         self.store.format_version = 7
         self.store._write_batch(1, 1)
-        with self.assertRaisesRegex(StoreFormatError, "format 7.*reads 5"):
+        with self.assertRaisesRegex(StoreFormatError, "format 7.*reads 6"):
             self.store._load(self.store.engine)
 
     def test_size(self) -> None:
@@ -325,11 +325,11 @@ class HistoryBytesTests(StoreTestCase):
     def test_replaced_and_deleted_values_count(self) -> None:
         mebibyte = bytes(MARK_BYTES)
         self.do(*[Put(b"k", mebibyte)] * 5)
-        self.assertEqual(self.store.history_bytes() // MARK_BYTES, 3)
+        self.assertEqual(self.store.history_bytes() // MARK_BYTES, 4)
         self.do(Delete(b"k"))
-        self.assertEqual(self.store.history_bytes() // MARK_BYTES, 4)
+        self.assertEqual(self.store.history_bytes() // MARK_BYTES, 5)
         self.do(*[Put(b"other %d" % number, mebibyte) for number in range(3)])
-        self.assertEqual(self.store.history_bytes() // MARK_BYTES, 4)
+        self.assertEqual(self.store.history_bytes() // MARK_BYTES, 5)
 
     def test_history_is_compacted_to_the_limit(self) -> None:
         self.do(*[Put(b"k", bytes(MARK_BYTES // 8))] * 101)
@@ -338,16 +338,18 @@ class HistoryBytesTests(StoreTestCase):
             kept = (self.store.revision - target) / 8
             self.assertTrue(mebibytes - 1 <= kept <= max(mebibytes, 1), kept)
             self.do(Compact(target))
-            self.assertLessEqual(self.store.history_bytes(), mebibytes * MARK_BYTES)
+            self.assertLessEqual(
+                self.store.history_bytes(), max(mebibytes, 1) * MARK_BYTES
+            )
 
     def test_a_sweep_removes_deletion_marks(self) -> None:
         self.do(*[Put(b"k", bytes(MARK_BYTES))] * 10)
-        self.assertEqual(len(self.keys(b"b")), 9)
+        self.assertEqual(len(self.keys(b"b")), 10)
         self.do(Compact(8))
         while self.store.compact_slice(2):
             pass
-        # Those of the revisions 8 to 11.
-        self.assertEqual(len(self.keys(b"b")), 4)
+        # Those of the revisions 7 to 11.
+        self.assertEqual(len(self.keys(b"b")), 5)
 
     def test_the_size_survives_reopening(self) -> None:
         commands = [Put(b"k", bytes(MARK_BYTES // 3))] * 20
@@ -374,7 +376,7 @@ class HistoryBytesTests(StoreTestCase):
         self.assertEqual(self.store.history_bytes(), 0)
         self.assertEqual(self.store.history_within(0), 0)
         self.do(*[Put(b"k", bytes(MARK_BYTES))] * 3)
-        self.assertEqual(self.store.history_bytes() // MARK_BYTES, 2)
+        self.assertEqual(self.store.history_bytes() // MARK_BYTES, 3)
 
 
 class HistoryBytesOnRocksTests(OnRocks, HistoryBytesTests):

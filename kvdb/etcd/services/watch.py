@@ -12,7 +12,8 @@ Rules:
   sent on its stream, not even between fragments, which clients join as they arrive.
 * Past revisions that are read in one turn are sent together: clients expect to receive
   a short history in one response.
-* A client that does not read has its watches paused: they continue from the history.
+* While a client does not read, each watch pauses when it has an event to send, and
+  later continues from the history.
 * A progress response is sent only when all watches of the stream have received all
   events up to its revision, and no watch starts later.  Clients resume their watches
   from that revision, and would otherwise miss events or get unwanted ones.
@@ -351,17 +352,13 @@ class WatchStream:
         self._by_id.clear()
 
     def pause(self) -> None:
-        for watch in self._active_watches():
-            watch.pause()
+        """Do nothing, because each watch pauses when it has an event to send."""
 
     def resume(self) -> None:
-        for watch in self._active_watches():
-            watch.resume()
-
-    def _active_watches(self) -> list[OneWatch]:
         # A large revision fills the stream a thousand times, and it may have thousands
-        # of other watches.  Each of those pauses when it has something to send.
-        return list(self._by_id.values()) if self._sender is None else [self._sender]
+        # of other watches, which cannot send before its end.
+        for watch in [self._sender] if self._sender else list(self._by_id.values()):
+            watch.resume()
 
     def _respond(self, response: WatchResponse | bytes) -> None:
         if self._sender is None:
@@ -470,8 +467,6 @@ class WatchStream:
             return
         self._by_id[number] = watch
         self._respond(created)
-        if self._responses.is_full:
-            watch.pause()
 
     def _new_id(self) -> int:
         while self._next_id in self._by_id:
@@ -507,7 +502,7 @@ class WatchStream:
         # The response promises that every watch of the stream has all events up to its
         # revision.  If one were still behind, or yet to be created, its client would
         # resume from that revision and miss events.
-        if not self._queued_requests and all(
+        if not (self._queued_requests or self._responses.is_full) and all(
             watch.watch.has_delivered_all for watch in self._by_id.values()
         ):
             header = self.backend.header()
@@ -526,15 +521,15 @@ class WatchStream:
     def deliver(self, watch: OneWatch, changes: Sequence[Change]) -> None:
         """Send the `changes` of one revision to the client, as events of `watch`."""
         revision = changes[-1].revision
+        encoded = self._watches.encoded(changes, watch.kept)
+        events = encoded.events
+        if not events:
+            return
         if self._sender is not None or self._responses.is_full:
             # Other streams may have filled the connection.  If each of thousands sent
             # one more event, the connection would exceed its bound and be closed.
             watch.pause()
             watch.watch.position = revision - 1
-            return
-        encoded = self._watches.encoded(changes, self._options_at(watch, revision))
-        events = encoded.events
-        if not events:
             return
         if watch.watch.is_current:
             if self._unsent_past:
@@ -600,26 +595,8 @@ class WatchStream:
         for response in postponed:
             self._responses.send(response)
         self._execute_requests()
-        if self._responses.is_full:
-            self.pause()
-        else:
+        if not self._responses.is_full:
             self.resume()
-
-    def _options_at(self, watch: OneWatch, revision: int) -> EventOptions:
-        """
-        Return the options with which the events of `watch` at `revision` are encoded.
-
-        Events read from the history at exactly the compacted revision omit the keys'
-        previous records.  This matches etcd, which reads a previous record from the
-        revision before, and has compacted that revision.
-        """
-        if (
-            watch.watch.is_current
-            or revision > self.backend.database.store.compacted_revision
-        ):
-            return watch.kept
-        puts, deletions, _ = watch.kept
-        return puts, deletions, False
 
     def _send_past(self) -> None:
         if self._send_past_timer is not None:
@@ -653,7 +630,7 @@ class WatchStream:
 
     def send_watch_progress(self, watch: OneWatch, revision: int) -> None:
         """Notify the client that `watch` has received all events up to `revision`."""
-        if self._sender is not None:
+        if self._sender is not None or self._responses.is_full:
             return  # the next notification replaces this one
         self._send_past()
         header = self.backend.header(revision)

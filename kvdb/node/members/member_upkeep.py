@@ -38,6 +38,7 @@ from kvdb.store.membership.member_rules import CAUGHT_UP_ENTRIES, can_commit
 from kvdb.store.releases import (
     COMMAND_VERSIONS,
     FOUNDING_FORMAT,
+    LARGE_CHANGES,
     RECORDING_COMMANDS,
     STORE_FORMATS,
     since,
@@ -157,8 +158,10 @@ class MemberUpkeep(PumpObserver):
 
     def _record_upgrade(self) -> None:
         membership = self.membership
-        if self.pump.full or self.pump.gate.others_full:
-            # An earlier release may need less space, so keep a downgrade possible.
+        is_full = self.pump.full or self.pump.gate.others_full
+        if is_full and membership.store.known_version < LARGE_CHANGES:
+            # An earlier release may need less space, so keep a downgrade possible.  But
+            # after a large deletion, only the next format gives the space back.
             return
         for command in RECORDING_COMMANDS:
             version = since(command)

@@ -14,7 +14,8 @@ the next leader.
 History is cut by a command that the leader proposes, so that every member forgets the
 same revisions.  Clients can propose it too; if `history_revisions` is 0, only they do.
 Each member then deletes ("sweeps") that history in slices: whenever it is free
-(`kvdb.node.storage.free_time`), and otherwise at each tick and with each write.
+(`kvdb.node.storage.free_time`), and otherwise at each tick and with each write.  It
+first waits a bounded time for watches that are about to read that history.
 `kvdb.node.storage.garbage` decides when the engine is asked to give that space back to
 the file system.
 
@@ -43,6 +44,7 @@ from kvdb.node.storage.history_age import HistoryAge
 from kvdb.node.storage.history_space import HistorySpace
 from kvdb.store.commands import Compact, Outcome
 from kvdb.store.engine.base import SLOW_BACKLOG, EngineDamaged, EngineUnreadable
+from kvdb.store.history import MARK_BYTES
 
 log = Logger(namespace="kvdb.node")
 
@@ -62,6 +64,9 @@ while the disk is running out of space."""
 SWEEP_AHEAD: Final = 4
 """Under load, compacted history is deleted faster than new history is written, by the
 fraction 1 / `SWEEP_AHEAD`, so that the deletion catches up."""
+
+SWEEP_WAIT_SECONDS: Final = 30.0
+"""The longest time for which watches delay the deletion of compacted history."""
 
 HISTORY_SLACK: Final = 10
 """History is compacted once it exceeds its limit by the fraction 1 / `HISTORY_SLACK`,
@@ -96,17 +101,14 @@ class Compaction(PumpObserver):
     @ivar shipped_index: returns the last entry that continuous backup has stored, or
         None if that is off.
     @ivar space: says how much history the disks can keep.
-    @ivar is_watched_before: returns whether a watch is still getting a large revision
-        that is older than the given revision.
+    @ivar is_watched: returns whether a watch is about to read compacted history.
     """
 
     pump: Pump
     connected: Callable[[], Collection[int]]
     shipped_index: Callable[[], int | None] = lambda: None
     space: HistorySpace = field(kw_only=True)
-    is_watched_before: Callable[[int], bool] = field(
-        default=lambda _: False, kw_only=True
-    )
+    is_watched: Callable[[], bool] = field(default=lambda: False, kw_only=True)
     _entries_since_flush: int = 0
     _flushing: bool = False
     _compacting: bool = False
@@ -116,9 +118,11 @@ class Compaction(PumpObserver):
     _reclaim_in: int | None = None  # ticks
     _garbage: Garbage = field(init=False)
     _age: HistoryAge = field(init=False)
-    _last_reclaim_state: tuple[bool, int] = (False, 0)
+    _last_reclaim_state: tuple[bool, int, int] = (False, 0, 0)
     _free_time: FreeTime = field(init=False)
     _free_slices: int = field(default=0, init=False)  # since the last tick
+    _is_waiting: bool = field(default=False, init=False)  # for watches, in this tick
+    _waited: float = field(default=0.0, init=False)  # seconds, since all was last swept
 
     def __attrs_post_init__(self) -> None:
         self._garbage = Garbage(self.pump.store)
@@ -146,11 +150,26 @@ class Compaction(PumpObserver):
         @param is_over: whether to stop early; by default the store's time limit.
         """
         store = self.pump.store
+        if store.is_swept:
+            self._waited = 0.0
         # Reading a corrupt block here would stop a member that can still vote.
-        if not store.engine.damage.reason:
+        elif not (store.engine.damage.reason or self._waits_for_watches()):
             with suppress(EngineUnreadable):  # a later slice reads the same again
                 return store.compact_slice(events, is_over)
         return False
+
+    def _waits_for_watches(self) -> bool:
+        """Whether to sweep nothing before the next tick, because a watch would end."""
+        if self.space.is_short:
+            return False
+        if (
+            not self._is_waiting
+            and self._waited < SWEEP_WAIT_SECONDS
+            and self.is_watched()
+        ):
+            self._is_waiting = True
+            self._waited += self.pump.settings.tick
+        return self._is_waiting
 
     def _sweep_while_free(self, is_over: Callable[[], bool]) -> bool:
         """Sweep one slice in the member's free time; return whether to continue."""
@@ -158,16 +177,13 @@ class Compaction(PumpObserver):
         # writes are slowed down, or why a flush begins that finds no space.
         if self.space.is_short or self.pump.store.engine.backlog >= SLOW_BACKLOG // 2:
             return False
-        # Such a watch needs the compacted changes that follow, and would end without
-        # them.  The member only seems free, because it waits for the watch's client.
-        if self.is_watched_before(self.pump.store.history_start):
-            return False
         self._free_slices += 1
         return self._sweep(SLICE_EVENTS, is_over)
 
     def _sweep_at_tick(self) -> None:
         """Sweep one slice, unless the member's free time has done as much."""
         slices, self._free_slices = self._free_slices, 0
+        self._is_waiting = False
         if self.space.is_short:
             self._sweep(URGENT_SLICE_EVENTS)
         elif slices < ENOUGH_FREE_SLICES and self._sweep(SLICE_EVENTS):
@@ -237,7 +253,7 @@ class Compaction(PumpObserver):
             wal.size_bytes > settings.segment_bytes and wal.first_index() > durable
         )
         # Wait until the history is deleted, so that the flush need not write it.
-        is_cut = not store.history_bytes()
+        is_cut = store.history_bytes() < MARK_BYTES
         is_due = disk.needs_flush() and is_cut and store.is_swept
         if (
             store.applied_index > durable
@@ -259,7 +275,8 @@ class Compaction(PumpObserver):
         if disk.full is not None:
             self._free_space()
         is_urgent = now < self._reclaim_until
-        state = is_urgent, store.compacted_revision
+        # A new format may sweep more of what is already compacted.
+        state = is_urgent, store.compacted_revision, store.format_version
         is_due = self.space.is_reclaim_due
         if state != self._last_reclaim_state and store.is_swept:
             self._last_reclaim_state = state
@@ -364,14 +381,14 @@ class Compaction(PumpObserver):
         @param configured: the revision to which the history is compacted anyway.
         """
         store, limit = self.pump.store, self.space.limit
-        if store.history_bytes() <= limit or not self.pump.disk.has_reserve():
+        # Without any space the size is not asked, because it may leave out a large
+        # deletion that an earlier release has applied.
+        fits = limit and store.history_bytes() <= limit
+        if fits or not self.pump.disk.has_reserve():
             return 0
         revision = store.revision
         if limit:
-            # One further, because the changes of the compacted revision itself stay,
-            # and may be a large deletion.
-            mark = store.history_within(limit - limit // HISTORY_SLACK)
-            revision = min(mark + 1, revision)
+            revision = store.history_within(limit - limit // HISTORY_SLACK)
         if revision > configured:
             self.space.note_cut(revision)
         return revision

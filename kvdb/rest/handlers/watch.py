@@ -29,7 +29,7 @@ from twisted.internet.defer import inlineCallbacks
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.json_fields import text_field
 from kvdb.common.key_range import one_key, with_prefix
-from kvdb.database import Change, DatabaseError, SlicedChanges, Watch
+from kvdb.database import Change, CompactedRevision, DatabaseError, SlicedChanges, Watch
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, problem_of
@@ -80,7 +80,11 @@ class Values(enum.Enum):
 def encode_changes(
     changes: Sequence[Change], values: Values = Values.NEW, ends_revision: bool = True
 ) -> bytes:
-    """Encode changes of one revision as events."""
+    """
+    Encode changes of one revision as events.
+
+    @raise CompactedRevision: a previous value that `values` asks for is gone.
+    """
     last = len(changes) - 1 if ends_revision else None
     return b"".join(
         _encode_change(change, values, number == last)
@@ -100,6 +104,12 @@ def _encode_change(change: Change, values: Values, is_last: bool) -> bytes:
     data["previous_revision"] = change.previous
     if values is Values.BOTH:
         replaced = change.replaced
+        if replaced is None and change.previous:
+            # A null would tell the client that the key is new.
+            raise CompactedRevision(
+                f"the values before revision {change.revision} were compacted",
+                "List the keys, and watch from the list's revision.",
+            )
         data |= (
             {"previous_value": None}
             if replaced is None
@@ -214,7 +224,11 @@ class Reader:
     # WatchListener.
 
     def changed(self, changes: Sequence[Change]) -> None:
-        self._write(encoded(self._context, changes, self._values))
+        try:
+            self._write(encoded(self._context, changes, self._values))
+        except CompactedRevision as error:
+            self.watch.cancel()
+            self.ended(error)
 
     def changed_in_slices(self, changes: SlicedChanges) -> Iterator[None]:
         for number in itertools.count():

@@ -182,7 +182,9 @@ class KeyIndex:
         changes = self._changes
         is_full = len(changes) == changes.maxlen
         oldest = changes[0][0] if is_full else self._opened_at
-        return revision >= max(oldest, self._history.swept) and not self._is_closed
+        return (
+            revision >= max(oldest, self._history.oldest_state) and not self._is_closed
+        )
 
     def read(
         self, keys: KeyRange, most: int, max_bytes: int, revision: int | None = None

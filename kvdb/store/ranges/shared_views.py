@@ -111,7 +111,7 @@ class SharedViews:
         other reads if possible.  The caller must pass the view to `release` later.
 
         @param newest: the store's revision.
-        @param swept: the revision up to which the engine's history has been removed.
+        @param swept: the oldest revision whose state is still whole in the engine.
         @param read: the revision that the reader asks for.
         """
         view = self._newest

@@ -83,7 +83,9 @@ class SlowListener:
         self.errors.append(error)
 
 
-def test_the_changes_after_a_large_revision_wait_for_its_watches(cluster, monkeypatch):
+@pytest.fixture
+def listener(cluster, monkeypatch):
+    """A `SlowListener` that needs a compacted change after its large revision."""
     monkeypatch.setattr("kvdb.store.history.MAX_WHOLE_EVENTS", 1)
     monkeypatch.setattr("kvdb.store.history.PART_EVENTS", 1)
     node = cluster.leader()
@@ -93,8 +95,26 @@ def test_the_changes_after_a_large_revision_wait_for_its_watches(cluster, monkey
     for key in b"/next", b"unwatched":
         cluster.put(node, key, b"")
     compact(cluster)
+    return listener
+
+
+def test_the_wait_for_watches_is_bounded(cluster, listener, monkeypatch):
+    monkeypatch.setattr(compaction, "SWEEP_WAIT_SECONDS", 1)
+    cluster.until(lambda: cluster.leader().store.is_swept, seconds=2)
+    listener.watch.resume()
+    cluster.until(lambda: listener.errors, seconds=1)
+
+
+def test_a_short_disk_does_not_wait_for_watches(cluster, listener):
+    cluster.machines[1].disk.space = 100 << 20
+    cluster.until(lambda: cluster.leader().store.is_swept, seconds=1)
+
+
+def test_the_changes_after_a_large_revision_wait_for_its_watches(cluster, listener):
+    node = cluster.leader()
+    cluster.put(node, b"unwatched", b"")
     cluster.run(1)
-    assert node.store.swept_revision > 5  # by the ticks
+    assert node.store.swept_revision == 0
     listener.watch.resume()
     cluster.run(0.3)
     assert (listener.keys, listener.errors) == ([b"/next"], [])

@@ -186,6 +186,7 @@ class WatchingTests(SynchronousTestCase):
         for _ in range(3):
             self.put(b"/a")
         self.database.write(Compact(3))
+        self.database.store.compact_slice(100)
         viewer.talk.protocol.resumeProducing()
         self.server.clock.advance(0)
         name, place, problem = viewer.read()[-1]
