@@ -371,6 +371,8 @@ class Status:
     @ivar warnings: less severe problems, one sentence each.
     @ivar conditions: the ways in which the member is not healthy, such as `disk-full`.
     @ivar backup: the state of continuous backup; None if it is off on this member.
+    @ivar fingerprint: tells clusters with the same id apart, as the HTTP API describes;
+        empty from release 0.5.0 and earlier.
     """
 
     id: int
@@ -390,6 +392,7 @@ class Status:
     warnings: Sequence[str]
     conditions: Sequence[str] = ()
     backup: BackupStatus | None = None
+    fingerprint: str = ""
 
 
 @frozen(slots=True)
@@ -750,6 +753,7 @@ def status_of(value: Any, endpoint: str) -> Status:
         warnings=[str(warning) for warning in fields.many("warnings")],
         conditions=_conditions_in(fields),
         backup=_backup_status_of(fields.anything("backup"), endpoint),
+        fingerprint=fields.text("fingerprint") if "fingerprint" in value else "",
     )
 
 

@@ -25,6 +25,7 @@ for code that blocks.
 
 from __future__ import annotations
 
+import itertools
 import random
 import threading
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -107,6 +108,9 @@ CATCH_UP_SECONDS: Final = 1.0
 
 MAX_VIRTUAL_SECONDS: Final = 600.0
 """The default timeout of `FakeCluster.run`, in virtual time."""
+
+_instance_ids: Final = itertools.count(1)
+"""Numbers the fake members, so that a client can tell two fake clusters apart."""
 
 
 class NeverFinished(AssertionError):
@@ -199,6 +203,7 @@ class _Database(Unreplicated):
             one.id: commands.Member(
                 one.id,
                 one.peer_url,
+                one._instance_id,
                 learner=one.learner,
                 replica=one.replica,
                 name=f"member-{one.id}",
@@ -305,6 +310,7 @@ class FakeMember:
     watches: Watches = field(init=False, repr=False)
     backups: Backups = field(init=False, repr=False)
     site: Site = field(init=False, repr=False)
+    _instance_id: int = field(init=False, repr=False, factory=_instance_ids.__next__)
     _database: _Database = field(init=False, repr=False)
     _connections: list[End] = field(factory=list, repr=False)
 

@@ -11,6 +11,7 @@ client's wheel contains them too.
     escaping         keys and names as text that is safe on a terminal
     atomic_file      writes a file completely and durably, or not at all
     certificates     verifies the other side's certificate
+    fingerprint      tells two clusters apart, even if they have the same id
     host_endpoint    connects to a host by name or address
     immediate_write  sends short messages without waiting for the reactor
     lanes            shares the reactor's time among kinds of work

@@ -14,6 +14,7 @@ from attrs import field, frozen
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.activity.activity import Activity
+from kvdb.common.fingerprint import fingerprint_of
 from kvdb.common.option_names import OptionNames
 from kvdb.dashboard.resource import Dashboard
 from kvdb.database import Change, Completion, Database
@@ -115,6 +116,12 @@ class Context:
     dashboard: Dashboard = field(factory=Dashboard)
     last_events: dict[object, tuple[Sequence[Change], bytes]] = field(factory=dict)
     pools: Pools = dict
+
+    def fingerprint(self) -> str:
+        """Return the text by which clients tell this cluster from others."""
+        members = self.database.members()
+        instances = {node: member.instance_id for node, member in members.items()}
+        return fingerprint_of(self.database.store.cluster_id, instances)
 
     def wait(self, request: ApiRequest, awaited: object) -> Steps[Any]:
         """

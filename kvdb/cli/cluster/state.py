@@ -25,6 +25,7 @@ from kvdb.cli.cluster.members import (
     update,
     with_priorities,
 )
+from kvdb.cli.cluster.separate_clusters import clusters_among, separation_text
 from kvdb.cli.runtime.console import DONE, FAILED, size_text
 from kvdb.cli.runtime.options import Amount, Command, Group
 from kvdb.cli.runtime.session import Job, Session, ShortJob, short_job
@@ -90,10 +91,17 @@ async def status(session: Session) -> int:
     """
     Print the state of all members, with alarms and warnings.
 
-    The exit status is 1 if the cluster has no leader.
+    The exit status is 1 if the cluster has no leader, or if the endpoints belong to
+    separate clusters.
     """
     members = await session.client.members(of_leader=True)
-    views = await _views(session, members)
+    statuses = await _statuses(session, member_endpoints(session, members))
+    # An advertised URL, such as one on localhost, may lead elsewhere from this machine,
+    # so only the given endpoints are compared.
+    given = {url: statuses[url] for url in session.client.endpoints if url in statuses}
+    clusters = clusters_among(given)
+    by_id = {view.id: view for view in statuses.values()}
+    views = [by_id[node] for node in sorted(by_id)]
     leads = any(one.role == "leader" for one in members)
     if session.as_json:
         session.json(
@@ -102,7 +110,7 @@ async def status(session: Session) -> int:
                 "status": [asdict(view) for view in views],
             }
         )
-        return DONE if leads else FAILED
+        return _conclude(session, leads, clusters)
     heads = (
         "ID",
         "ROLE",
@@ -153,7 +161,15 @@ async def status(session: Session) -> int:
                 session.line(line, colour)
     if not leads:
         session.note(NO_LEADER_LINE)
-    return DONE if leads else FAILED
+    return _conclude(session, leads, clusters)
+
+
+def _conclude(session: Session, is_well: bool, clusters: list[list[str]]) -> int:
+    """Report the endpoints' clusters if they are several; return the exit status."""
+    if len(clusters) > 1:
+        session.note(separation_text(clusters), clusters=clusters)
+        return FAILED
+    return DONE if is_well else FAILED
 
 
 def _state_text(one: Member) -> str:
@@ -195,8 +211,8 @@ def member_endpoints(session: Session, members: Sequence[Member]) -> list[str]:
     return list(dict.fromkeys(endpoints))
 
 
-async def _views(session: Session, members: Sequence[Member]) -> list[Status]:
-    """The status of each reachable member, ordered by id."""
+async def _statuses(session: Session, endpoints: Sequence[str]) -> dict[str, Status]:
+    """The status of each of `endpoints` that gives one."""
 
     async def view(endpoint: str) -> Status | None:
         try:
@@ -204,9 +220,8 @@ async def _views(session: Session, members: Sequence[Member]) -> list[Status]:
         except (ClientError, ValueError):  # a reported client URL may be invalid
             return None
 
-    asked = [view(url) for url in member_endpoints(session, members)]
-    found = {one.id: one for one in await session.gather(asked) if one is not None}
-    return [found[node] for node in sorted(found)]
+    found = await session.gather([view(url) for url in endpoints])
+    return {url: one for url, one in zip(endpoints, found, strict=True) if one}
 
 
 @click.command("health", cls=Command)
@@ -221,8 +236,9 @@ def health(wait: float) -> Job:
     """
     Check whether each endpoint can serve a linearizable read.
 
-    The exit status is 0 if all can, otherwise 1.  The cluster does not depend on a
-    replica, so one that cannot is only reported, if another endpoint can.
+    The exit status is 0 if all can, and 1 if one cannot or if they belong to separate
+    clusters.  The cluster does not depend on a replica, so one that cannot is only
+    reported, if another endpoint can.
     """
 
     async def job(session: Session) -> int:
@@ -250,7 +266,9 @@ def health(wait: float) -> Job:
             else:
                 reason = printable(str(one.reason))
                 session.line(f"{endpoint} is not healthy: {reason}", "red")
-        return DONE if is_healthy else FAILED
+        healthy = [url for url, one in found.items() if one.healthy]
+        statuses = await _statuses(session, healthy) if len(healthy) > 1 else {}
+        return _conclude(session, is_healthy, clusters_among(statuses))
 
     return job if wait else ShortJob(job)
 

@@ -202,6 +202,7 @@ def status(context: Context, request: ApiRequest) -> Response:
     fields = asdict(status)
     if status.backup is None:
         del fields["backup"]
+    fields["fingerprint"] = context.fingerprint()
     pools = context.pools()
     fields["pools"] = {limit.label: asdict(use) for limit, use in pools.items()}
     fields["warnings"] = [*status.warnings, *pool_warnings(pools)]

@@ -402,6 +402,11 @@ _STATUS: Final[dict[str, Json]] = {
         },
         {
             "backup": ref("BackupStatus"),
+            "fingerprint": string(
+                "The cluster's id and, after spaces, `ID=DIGEST` for the data"
+                " directories of some members; empty until the member has joined.  Two"
+                " clusters are separate if their ids or the digests of a member differ."
+            ),
             "pools": record(
                 "The use of each pool that refuses requests when it is full, by the"
                 " name of its limit, as `used` and `limit`.",
