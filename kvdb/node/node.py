@@ -22,6 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.access.initial import InitialUser
+from kvdb.common.lost_members import LostMember
 from kvdb.common.shared_pool import SharedPool
 from kvdb.database import (
     BatchListener,
@@ -55,6 +56,7 @@ from kvdb.node.leases.lease_expiry import LeaseExpiry
 from kvdb.node.leases.working_time import WorkingTime
 from kvdb.node.members.admission import Admission
 from kvdb.node.members.capabilities import Capabilities
+from kvdb.node.members.lost_members import LostMembers, is_named_lost
 from kvdb.node.members.member_upkeep import MemberUpkeep
 from kvdb.node.members.membership import Membership
 from kvdb.node.members.peer_starts import PeerStarts
@@ -148,6 +150,7 @@ class Node(PumpObserver):
     @ivar initial_users: the users with which a new cluster enables its accounts.
     @ivar access_digest: returns the digest of this member's access file; 0 without one.
     @ivar backup_destination: the storage at `NodeSettings.backup_url`, if that is set.
+    @ivar read_lost: returns the members that an operator named as lost in a recovery.
     """
 
     clock: IReactorTime
@@ -187,6 +190,8 @@ class Node(PumpObserver):
     initial_users: Sequence[InitialUser] = ()
     access_digest: Callable[[], int] = lambda: 0
     backup_destination: BackupDestination | None = None
+    read_lost: Callable[[], Sequence[LostMember]] = lambda: ()
+    _lost_members: LostMembers = field(init=False)
     _shipper: BackupShipper | None = field(init=False, default=None)
     _observers: Sequence[PumpObserver] = field(init=False)
     _term_at_start: int = 0
@@ -205,6 +210,7 @@ class Node(PumpObserver):
         self.admission = Admission(
             self.identity, store, PeerStarts(self.replica.log, self.fail)
         )
+        self._lost_members = LostMembers(self.clock, self.read_lost)
         self.clocks = Clocks(
             self.clock,
             self.time_of_day,
@@ -394,12 +400,13 @@ class Node(PumpObserver):
         """Log a fatal error, and stop the node with exit status 1."""
         self.pump.fail(failure)
 
-    def _removed(self) -> None:
+    def _removed(self, why: str = "") -> None:
         assert self.replica.log.identity is not None, "a log without identity"
         if self.replica.log.identity.removed:
             return  # already reported
         self._update_log_identity(removed=True)
-        self.stop(f"member {self.identity.node_id} was removed from the cluster", 0)
+        why = why or f"member {self.identity.node_id} was removed from the cluster"
+        self.stop(why, 0)
 
     def _diverged(self, why: str) -> None:
         if self.pump.running:
@@ -573,6 +580,7 @@ class Node(PumpObserver):
         warnings = chain(
             self.capabilities.warnings(),
             self.membership.warnings(),
+            self._lost_members.warnings(),
             self.backup_progress.warnings(),
             self.no_leader_log.warnings(),
             self.clocks.warnings(),
@@ -604,6 +612,8 @@ class Node(PumpObserver):
         Return the reason to refuse the connection of the peer that sent the handshake
         `hello`, or None to admit it.
         """
+        if lost := self._lost_members.judge(hello.identity, self.identity):
+            return lost
         refusal = self.admission.judge(hello)
         if Condition.REFUSED in self.health.conditions:
             self.monitor.refresh()  # the refusal may have come from a stranger
@@ -676,8 +686,12 @@ class Node(PumpObserver):
         """
         Handle a refusal from the address of the member `node_id`.  This member stops if
         its own cluster says that it was removed, or that its data directory is the
-        wrong one or an older copy.
+        wrong one or an older copy, and if a recovered cluster says that it is lost.
         """
+        if is_named_lost(self.identity, refusal):
+            self.pump.halt("this member was named as lost in a recovery")
+            self._removed(refusal.text)
+            return
         believed = self.admission.believed(node_id, refusal)
         if not believed:
             # This cannot wait for a tick, since a vote may be requested before it.

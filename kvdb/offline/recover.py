@@ -89,6 +89,7 @@ class Survey:
         may be lost.
     @ivar damage: a sentence for each damaged part, and for each loss that follows.
     @ivar lost_keys: the ranges of keys in bad blocks of the store.
+    @ivar instances: the peer URL and instance id of each member whose id it knows.
     """
 
     identity: WalIdentity
@@ -108,6 +109,7 @@ class Survey:
     power_was_lost: bool
     damage: tuple[str, ...] = ()
     lost_keys: tuple[KeyRange, ...] = ()
+    instances: tuple[tuple[str, int], ...] = ()
 
     @property
     def is_damaged(self) -> bool:
@@ -266,7 +268,17 @@ def _survey(remains: Remains, *, power_was_lost: bool) -> Survey:
         power_was_lost=power_was_lost,
         damage=(*remains.damage, *_consequences(remains)),
         lost_keys=tuple(remains.lost_keys),
+        instances=tuple(known_instances(log, store)),
     )
+
+
+def known_instances(log: WriteAheadLog, store: Store) -> Iterator[tuple[str, int]]:
+    """Yield each member's peer URL and instance id, if that was recorded or seen."""
+    for member in store.members.values():
+        if member.instance_id:
+            yield member.url, member.instance_id
+        elif met := log.peer_starts.get(member.id):
+            yield member.url, met.instance_id
 
 
 def _consequences(remains: Remains) -> Iterator[str]:

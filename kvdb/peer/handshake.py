@@ -66,6 +66,7 @@ NOT_A_PEER_RESPONSE: Final = (
 _HELLO: Final = struct.Struct(">8sHHQQQQBH")
 _REFUSAL: Final = struct.Struct(">HH")
 _INSTANCE: Final = struct.Struct(">Q")
+_LOST_IDS: Final = struct.Struct(">QQ")
 
 
 class Purpose(enum.IntEnum):
@@ -95,6 +96,7 @@ class RefusalCode(enum.IntEnum):
     WRONG_CERTIFICATE = 7
     ROLLED_BACK = 8
     STILL_CONNECTED = 9
+    LOST_MEMBER = 10
 
 
 @frozen(slots=True)
@@ -105,11 +107,14 @@ class Refusal:
     @ivar text: the reason and the remedy, as an error message.
     @ivar sender: the peer from which the refusal was received; `ANONYMOUS` if that peer
         did not identify itself.  None for a refusal that was made in this process.
+    @ivar lost_ids: with `LOST_MEMBER`, the cluster id and the instance id of the member
+        that an operator has named as lost; None with every other code.
     """
 
     code: RefusalCode
     text: str
     sender: MemberIdentity | None = field(default=None, eq=False)
+    lost_ids: tuple[int, int] | None = None
 
 
 @frozen(slots=True)
@@ -240,7 +245,9 @@ def encode_refusal(refusal: Refusal, sender: Hello | None = None) -> bytes:
     """Encode the body of a REFUSE frame, in which `sender` identifies this member."""
     text = refusal.text.encode()[:MAX_REFUSAL_BYTES]
     hello = b"" if sender is None else encode_hello(sender)
-    return _REFUSAL.pack(refusal.code, len(text)) + text + hello
+    # A HELLO has no fixed end, so the ids precede it.  Earlier releases ignore both.
+    ids = b"" if refusal.lost_ids is None else _LOST_IDS.pack(*refusal.lost_ids)
+    return _REFUSAL.pack(refusal.code, len(text)) + text + ids + hello
 
 
 def decode_refusal(body: bytes) -> Refusal:
@@ -259,8 +266,11 @@ def decode_refusal(body: bytes) -> Refusal:
     known = number in RefusalCode._value2member_map_
     code = RefusalCode(number) if known else RefusalCode.OTHER
     rest = body[_REFUSAL.size + length :]
+    lost_ids = None
+    if code is RefusalCode.LOST_MEMBER and len(rest) >= _LOST_IDS.size:
+        lost_ids, rest = _LOST_IDS.unpack_from(rest), rest[_LOST_IDS.size :]
     sender = decode_hello(rest).identity if rest.startswith(PEER_MAGIC) else ANONYMOUS
-    return Refusal(code, text.decode("utf-8", "replace"), sender)
+    return Refusal(code, text.decode("utf-8", "replace"), sender, lost_ids)
 
 
 def negotiate(mine: Hello, theirs: Hello) -> int | None:

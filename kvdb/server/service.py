@@ -45,6 +45,7 @@ from kvdb.database import NodeStatus
 from kvdb.http.site import Site
 from kvdb.http.web_pages import Origins
 from kvdb.node.backup.destination import BackupDestination
+from kvdb.node.members.lost_members import read_lost_members
 from kvdb.node.node import Node
 from kvdb.peer.addresses import parse_peer_url, tcp_dial, url_of
 from kvdb.peer.former_urls import FormerURLs
@@ -238,6 +239,7 @@ class NodeService(Service):
             more_warnings=self.warnings,
             moves=moves,
             forget_moves=file.remove,
+            read_lost=partial(read_lost_members, file.filesystem, file.directory),
             access_digest=security.access_digest,
             initial_users=security.initial_users,
             backup_destination=self.backup_destination

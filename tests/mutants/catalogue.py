@@ -31,6 +31,49 @@ class Mutant:
 
 
 MUTANTS: Final = (
+    # Lost members that return after a recovery.
+    Mutant(
+        "a lost member is recognized by its cluster id alone",
+        "node/members/lost_members.py",
+        " and one.instance_id == instance_id",
+        "",
+        tests="tests/simulation/test_lost_members.py",
+    ),
+    Mutant(
+        "a lost member is recognized by its instance id alone",
+        "node/members/lost_members.py",
+        "one.cluster_id == cluster_id and ",
+        "",
+        tests="tests/simulation/test_lost_members.py",
+    ),
+    Mutant(
+        "a member stops as lost for another instance id",
+        "node/members/lost_members.py",
+        "refusal.lost_ids == (own.cluster_id, own.instance_id)",
+        "(refusal.lost_ids or (0, 0))[0] == own.cluster_id",
+        tests="tests/simulation/test_lost_members.py",
+    ),
+    Mutant(
+        "a member stops as lost for another cluster id",
+        "node/members/lost_members.py",
+        "refusal.lost_ids == (own.cluster_id, own.instance_id)",
+        "(refusal.lost_ids or (0, 0))[1] == own.instance_id",
+        tests="tests/simulation/test_lost_members.py",
+    ),
+    Mutant(
+        "any refusal can name a lost member",
+        "peer/handshake.py",
+        "code is RefusalCode.LOST_MEMBER and ",
+        "",
+        tests="tests/simulation/test_lost_members.py",
+    ),
+    Mutant(
+        "a lost member forgets that it was stopped",
+        "node/node.py",
+        "self._removed(refusal.text)",
+        "self.stop(refusal.text, 0)",
+        tests="tests/simulation/test_lost_members.py",
+    ),
     # Elections.
     Mutant(
         "a vote is counted twice",

@@ -205,6 +205,22 @@ async def test_a_peer_that_claims_another_id(authority: Authority) -> None:
 
 
 @timed
+async def test_a_lost_member_is_told_although_another_host_has_its_id(
+    authority: Authority,
+) -> None:
+    survivor = Member(1, authority.issue(HERE), authority)
+    lost = Member(2, authority.issue(HERE), authority)
+    lost.identity = MemberIdentity(2, 5, 7, lost.url)
+    refusal = Refusal(RefusalCode.LOST_MEMBER, "lost", lost_ids=(7, 5))
+    survivor.judge = lambda hello: refusal
+    async with running(survivor, lost):
+        survivor.peers.set_members({})
+        survivor.peers.set_members({2: f"https://localhost:{lost.port}"})
+        await until(lambda: bool(lost.refusals))
+        assert lost.refusals[0] == refusal
+
+
+@timed
 async def test_certificates_are_checked_again_after_a_membership_change(
     authority: Authority,
 ) -> None:

@@ -155,11 +155,12 @@ def _survey_result(found: Survey) -> dict[str, Any]:
 def _print(
     result: dict[str, Any], found: Survey, as_json: bool, more: Sequence[str] = ()
 ) -> None:
-    """Print the result.  Only JSON includes the losses, which are also notes."""
+    """Print the result.  Only JSON has the instance ids, and repeats the losses."""
     if is_json(as_json):
         result = result | {
             "warnings": [*found.warnings(), *more],
             "lost_keys": [range_fields(one, show_keys=True) for one in found.lost_keys],
+            "instances": {url: f"{one:016x}" for url, one in found.instances},
         }
     print_result(result, is_json(as_json))
 

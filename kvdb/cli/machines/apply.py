@@ -385,4 +385,10 @@ def _execute(rollout: Rollout | Refounding, allow_outage: bool) -> int:
         note(remaining)
     else:
         line("All machines are up to date, and their members are healthy.")
+    if isinstance(rollout, Recovery) and (lost := rollout.lost_endpoints()):
+        note(
+            f"take {', '.join(lost)} from all clients and load balancers now: lost"
+            " machines that return can serve the old cluster, and lose the writes that"
+            " they acknowledge"
+        )
     return DONE

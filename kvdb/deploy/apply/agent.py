@@ -428,6 +428,20 @@ class Agent:
         self._run("sync")
         return str(aside or "")
 
+    def write_beside_log(self, data: str, name: str, text: str) -> None:
+        """Write a file for the member, if the data directory `data` has a log yet."""
+        log = self._data_path(data) / "log"
+        if not log.is_dir():
+            return
+        owner = log.stat()
+        # The service's user owns the directory, and could put a link at a fixed name.
+        descriptor, new = tempfile.mkstemp(".new", dir=log)
+        with open(descriptor, "w", encoding="utf-8") as file:
+            os.fchown(descriptor, owner.st_uid, owner.st_gid)
+            file.write(text)
+        os.replace(new, log / name)
+        self._run("sync", "--file-system", str(log))
+
     def connect(self, host: str) -> None:
         """Connect to this machine's member, in place of any earlier connection."""
         if self._member is not None:

@@ -3,22 +3,30 @@
 adds the other machines to the new cluster as new members.
 
 Rule: two clusters must never serve under one CA.  So every machine is either stopped by
-this run, or named as lost by the operator.
+this run, or named as lost by the operator.  The survivors get the list of the lost
+members, and stop those that return (`kvdb.node.members.lost_members`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
 from attrs import evolve
 
+from kvdb.common.lost_members import (
+    LOST_MEMBERS_FILE,
+    UNKNOWN_INSTANCE,
+    LostMember,
+    lost_members_text,
+)
 from kvdb.deploy.administrator import RECORD_FILE, Administrator
 from kvdb.deploy.apply.connection import Remote
 from kvdb.deploy.apply.plan import Choices, Plan, Target
 from kvdb.deploy.apply.refounding import Refounding
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
+from kvdb.deploy.lost_machines import absent_lost, listed_lost, record_lost
 from kvdb.deploy.probe import NoAnswer
 
 
@@ -70,6 +78,10 @@ class Recovery(Refounding):
             for host in self._absent()
         ]
         return Plan(notes, steps, "")
+
+    def lost_endpoints(self) -> list[str]:
+        """After `execute`, return the client URLs that clients must no longer use."""
+        return sorted({one.endpoint for one in absent_lost(self._admin)})
 
     def _survey(self) -> None:
         """Find the machines that respond, and have no member of another cluster."""
@@ -232,15 +244,19 @@ class Recovery(Refounding):
             self._note_unfinished(**noted, recorded=True)
         joined = [founder.host, *(m.host for m in admin.record.machines if m.joined_as)]
         joined = [one.host for one in self.targets if one.host in joined]
+        self._tell_of_lost(joined)
         self._start(joined)
         for target in self.targets:
             if target.host not in joined:
                 self._add(target, founder.host)
                 joined.append(target.host)
                 self._start(joined)
+                self._tell_of_lost([target.host])
         absent = self._absent()
         admin.keep_machines([one.machine.peer_url for one in self.targets])
         remaining = self._start(joined)
+        # After an interruption, a member may have had no log until it was started.
+        self._tell_of_lost(joined)
         if absent and not remaining:
             self._report(
                 f"the cluster lacks {', '.join(absent)}: add a machine for each with"
@@ -264,11 +280,39 @@ class Recovery(Refounding):
             best, *self._recover_words(best), *self._flags, target, "--yes"
         )
         self._report(f"recovered {made['keys']} keys, at revision {made['revision']}")
+        record_lost(self._admin, self._lost_members(logs))
         self._note_unfinished(
             "--recover", host=best.host, cluster_id=made["cluster_id"]
         )
         self._switch(best, uninstall=best.is_new)
         return best
+
+    def _lost_members(self, logs: Mapping[str, dict[str, Any]]) -> Iterator[LostMember]:
+        """Yield the members on the lost machines, as each survivor knows them."""
+        admin = self._admin
+        lost = [one for one in admin.record.machines if one.host in self._lost]
+        for log in (one for one in logs.values() if "error" not in one):
+            instances = {
+                machine.host: instance
+                for url, instance in log.get("instances", {}).items()  # not from 0.5.0
+                for machine in admin.machines_among([url])
+            }
+            for machine in lost:
+                instance = instances.get(machine.host, UNKNOWN_INSTANCE)
+                endpoint = admin.record.client_url(machine)
+                yield LostMember(log["cluster_id"], instance, endpoint)
+
+    def _tell_of_lost(self, hosts: Collection[str]) -> None:
+        """Give the list of lost members to the new cluster's members on `hosts`."""
+        listed = listed_lost(self._admin)
+        for target in self.targets:
+            if listed and target.host in hosts:
+                target.remote.call(
+                    "write_beside_log",
+                    data=self._data(target),
+                    name=LOST_MEMBERS_FILE,
+                    text=lost_members_text(listed),
+                )
 
     def _add(self, target: Target, founder: str) -> None:
         """Empty a machine, and record it as a member that has been added."""

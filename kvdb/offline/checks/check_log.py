@@ -14,6 +14,7 @@ from typing import Final
 from attrs import define, field
 
 from kvdb.backup.member_notes import BACKED_UP_FILE, RESTORED_FROM_FILE
+from kvdb.common.lost_members import LOST_MEMBERS_FILE
 from kvdb.offline.checks.findings import LATER, START, Findings
 from kvdb.offline.files import ReadOnlyFileSystem
 from kvdb.raft.confchange import as_v2, decode_conf_change
@@ -38,7 +39,16 @@ from kvdb.wal.segment import (
 from kvdb.wal.unsynced import LOST, MARK, REMEDY, UnsyncedMarker
 
 _OTHER_FILES: Final = frozenset(
-    {"lock", "reserve", MARK, MOVES, FORMER_URLS, RESTORED_FROM_FILE, BACKED_UP_FILE}
+    {
+        "lock",
+        "reserve",
+        MARK,
+        MOVES,
+        FORMER_URLS,
+        RESTORED_FROM_FILE,
+        BACKED_UP_FILE,
+        LOST_MEMBERS_FILE,
+    }
 )
 """The names of the files other than segments that belong in a log's directory."""
 

@@ -9,11 +9,13 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
+from kvdb.common.lost_members import LOST_MEMBERS_FILE, parse_lost_members
 from kvdb.deploy.apply.adoption import Adoption
 from kvdb.deploy.apply.plan import Choices
 from kvdb.deploy.apply.recovery import Recovery
 from kvdb.deploy.apply.restore import Backup, Restore
 from kvdb.deploy.errors import DeployError
+from kvdb.deploy.lost_machines import absent_lost
 from kvdb.deploy.machine_users import needed_users
 from kvdb.deploy.record import read_toml
 from kvdb.store.commands import REVISION_STEP
@@ -239,11 +241,21 @@ def test_a_restore_passes_the_revision_of_a_survivor_and_retires_lost_users(site
 
 
 def test_a_recovery_is_interrupted_and_brings_back_what_responds(site):
+    record, survivor = site.admin().record, site.machines[HOSTS[2]]
+    instances = {one.peer_url: f"of-{one.host}" for one in record.machines[1:]}
+    survivor.store(survivor.state | {"instances": instances})
     site.machines[HOSTS[0]].reinstall()
     power_off(site, HOSTS[1])
     interrupt_ever_later(site, lambda: (site.disconnect(), recover(site, *HOSTS[:2])))
     assert served(site, "cluster_id") == [f"recovered on {HOSTS[2]}"] * 2
     assert {one.host for one in site.admin().record.machines} == {HOSTS[0], HOSTS[2]}
+    for host in (HOSTS[0], HOSTS[2]):
+        listed = site.machines[host].data / "log" / LOST_MEMBERS_FILE
+        assert parse_lost_members(listed.read_bytes()) == [
+            ("old", "unknown", record.endpoints[0]),
+            ("old", f"of-{HOSTS[1]}", record.endpoints[1]),
+        ]
+    assert [one.endpoint for one in absent_lost(site.admin())] == record.endpoints[1:2]
     assert site.users == {"root", *needed_users(site.admin().record)}
 
 
