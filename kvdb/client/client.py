@@ -57,6 +57,7 @@ from kvdb.client.network.calls import Attempts, Calls, Endpoints, Wiring
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, Transport
 from kvdb.client.network.login import FileLogin
 from kvdb.client.value import Value
+from kvdb.common import fingerprint
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.saved_text import FileSecret
 from kvdb.common.version import __version__
@@ -457,7 +458,8 @@ class Client(LeaseCalls, ClusterCalls):
                 HTTPRequest("GET", "/_/kv" + query(parameters))
             )
             value = model.json_of(response.body, "keys", response.endpoint)
-            page = model.page_of(value, response.endpoint)
+            cluster = response.headers.get(fingerprint.HEADER, "")
+            page = model.page_of(value, response.endpoint, cluster)
             if page.next is not None and not _is_after(page.next, following, reverse):
                 raise UnexpectedResponse(
                     "the next page would begin before this one",

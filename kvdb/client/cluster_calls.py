@@ -247,7 +247,7 @@ class ClusterCalls:
         consistency = "stale" if arguments.flag("stale", stale) else None
         target = "/_/snapshot" + query({"consistency": consistency})
         request = HTTPRequest("GET", target)
-        endpoint, body = await self._calls.connect(request, patient=False)
+        response, body = await self._calls.connect(request, patient=False)
         check = EndCheck()
         why = "its end is missing"
         try:
@@ -262,7 +262,7 @@ class ClusterCalls:
         if not check.is_whole():
             raise Unavailable(
                 f"the snapshot was interrupted after {check.size} bytes: {why}",
-                endpoint=endpoint,
+                endpoint=response.endpoint,
                 hint="Retry from the start.",
             )
         return check.size

@@ -121,7 +121,7 @@ class LeaseLost(ClientError):
 
 
 class Compacted(ClientError):
-    """The requested revision was compacted."""
+    """The requested revision was compacted, or a watch has met another history."""
 
 
 class BadRequest(ClientError):

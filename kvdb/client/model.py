@@ -70,11 +70,13 @@ class Page(Generic[V_co]):
 
     @ivar revision: the revision at which the page is consistent.
     @ivar next: the first key of the next page; None on the last page.
+    @ivar fingerprint: the `Status.fingerprint` of the cluster that sent the page.
     """
 
     revision: int
     entries: Sequence[KeyValue[V_co]]
     next: bytes | None
+    fingerprint: str = field(default="", eq=False, repr=False)
 
 
 @frozen(slots=True)
@@ -507,11 +509,13 @@ def json_of(body: bytes, what: str, endpoint: str) -> Any:
         ) from None
 
 
-def page_of(value: Any, endpoint: str) -> Page:
+def page_of(value: Any, endpoint: str, fingerprint: str = "") -> Page:
     """Decode a page of keys from the response to `GET /_/kv`."""
     fields = _Fields(value, "keys", endpoint)
     entries = [_entry_of(item, endpoint) for item in fields.many("keys")]
-    return Page(fields.number("revision"), entries, fields.maybe_bytes("next"))
+    return Page(
+        fields.number("revision"), entries, fields.maybe_bytes("next"), fingerprint
+    )
 
 
 def _entry_of(value: Any, endpoint: str) -> KeyValue[Any]:

@@ -5,6 +5,8 @@ Rules:
 
 * a watch tracks the last revision that was delivered completely, and resumes after it
   on any member, so no event is lost or repeated;
+* a revision has a meaning only in one history.  A watch does not resume on a cluster
+  that has another fingerprint, or that has not reached the watch's revision;
 * a silent connection counts as lost: members send `progress` every ten seconds;
 * a watch that returns to its own member keeps its stream until it has the new one;
 * a watch that the program drops without closing it is closed at the latest when its
@@ -28,7 +30,9 @@ from kvdb.client import model
 from kvdb.client.clock import now
 from kvdb.client.errors import (
     RETRY_STATUSES,
+    BadRequest,
     ClientError,
+    Compacted,
     UnexpectedResponse,
     error_of,
 )
@@ -41,7 +45,8 @@ from kvdb.client.network.events import (
     EventTooLong,
     ServerSentEvent,
 )
-from kvdb.client.network.exchange import HTTPRequest, NoResponse, Stream
+from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, NoResponse, Stream
+from kvdb.common.fingerprint import HEADER, is_same_cluster
 
 SILENT_SECONDS: Final = 25.0
 """
@@ -57,13 +62,17 @@ class Streams(Protocol):
     def login(self) -> object:
         """The client's credentials if its secret is in a file, and otherwise None."""
 
-    async def connect(self, request: HTTPRequest, patient: bool) -> tuple[str, Stream]:
+    async def connect(
+        self, request: HTTPRequest, patient: bool
+    ) -> tuple[HTTPResponse, Stream]:
         """
-        Open a stream at any endpoint, with retries, and return the endpoint and the
+        Open a stream at any endpoint, with retries, and return the response and its
         body.
         """
 
-    async def connect_one(self, endpoint: str, request: HTTPRequest) -> Stream | None:
+    async def connect_one(
+        self, endpoint: str, request: HTTPRequest
+    ) -> tuple[HTTPResponse, Stream] | None:
         """Open a stream at this endpoint; None if that fails."""
 
     def return_from(self, endpoint: str) -> str | None:
@@ -109,9 +118,9 @@ class Watch:
     A watch on keys: an asynchronous iterator of their changes (`Put` and `Delete`
     events).  As a context manager, the watch connects on entry and closes on exit.
 
-    Iterating raises `Compacted` if the next events were compacted, and other errors if
-    a member refuses the watch.  If a member fails or stops, the watch resumes on
-    another one.
+    Iterating raises `Compacted` if the next events were compacted or the cluster was
+    replaced by another, and other errors if a member refuses the watch.  If a member
+    fails or stops, the watch resumes on another one.
 
     @ivar revision: all changes up to this revision were delivered; None for a watch
         without `since` until it has connected.
@@ -145,6 +154,17 @@ class Watch:
         self._waiting: dict[Deferred[None], None] = {}
         self._losses = 0
         self._closed = False
+        self._fingerprint = ""  # of the cluster to which `revision` belongs
+        self._on_doubt: Callable[[], None] = lambda: None
+
+    def _expect_cluster(self, fingerprint: str, on_doubt: Callable[[], None]) -> None:
+        """
+        Name the cluster from which `since` was read, before the watch connects.
+
+        @param on_doubt: called whenever the watch resumes on a member whose fingerprint
+            does not tell whether it belongs to that cluster.
+        """
+        self._fingerprint, self._on_doubt = fingerprint, on_doubt
 
     async def __aenter__(self) -> Watch:
         try:
@@ -275,19 +295,48 @@ class Watch:
             await self._streams.pause(self._losses - 2)
         self._losses += 1
         patient = self.connections > 0
-        self._connected(*await self._streams.connect(self._request(), patient))
+        try:
+            opened = await self._streams.connect(self._request(), patient)
+        except BadRequest as error:
+            # A member passes a read barrier before it says this, so it is not lagging.
+            # On a first connection, the revision may just be the caller's mistake.
+            if (patient or self._fingerprint) and "is in the future" in str(error):
+                raise self._leave_other_history(error.endpoint) from error
+            raise
+        self._connected(*opened)
+
+    def _leave_other_history(self, endpoint: str) -> Compacted:
+        """Turn away from an endpoint that has another history, and return the error."""
+        # Idle connections to this address may still lead to the earlier cluster, from
+        # which the caller would list the keys again and again.
+        self._streams.failed(endpoint)
+        return Compacted(
+            f"the watch cannot resume after revision {self.revision}: {endpoint} serves"
+            " another cluster, or its data was replaced",
+            endpoint=endpoint,
+            hint="List the keys, and watch from the list's revision.",
+            status=410,
+        )
 
     async def _return_to(self, endpoint: str) -> None:
-        body = await self._streams.connect_one(endpoint, self._request())
-        if body is not None:
+        opened = await self._streams.connect_one(endpoint, self._request())
+        if opened is not None:
             self._drop()
-            self._connected(endpoint, body)
+            self._connected(*opened)
 
     def _request(self) -> HTTPRequest:
         target = "/_/watch" + query({**self._parameters, "since": self.revision})
         return HTTPRequest("GET", target, b"", {"Accept": "text/event-stream"})
 
-    def _connected(self, endpoint: str, body: Stream) -> None:
+    def _connected(self, response: HTTPResponse, body: Stream) -> None:
+        endpoint, fingerprint = response.endpoint, response.headers.get(HEADER, "")
+        is_same = is_same_cluster(self._fingerprint, fingerprint)
+        if is_same is False and self.revision is not None:
+            body.close()
+            raise self._leave_other_history(endpoint)
+        if is_same is None and self.connections:
+            self._on_doubt()
+        self._fingerprint = fingerprint or self._fingerprint
         self.endpoint, self._body = endpoint, body
         body.belong_to(self)
         if self.connections:

@@ -14,7 +14,7 @@ from attrs import field, frozen
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.activity.activity import Activity
-from kvdb.common.fingerprint import fingerprint_of
+from kvdb.common.fingerprint import HEADER, fingerprint_of
 from kvdb.common.option_names import OptionNames
 from kvdb.dashboard.resource import Dashboard
 from kvdb.database import Change, Completion, Database
@@ -121,7 +121,11 @@ class Context:
         """Return the text by which clients tell this cluster from others."""
         members = self.database.members()
         instances = {node: member.instance_id for node, member in members.items()}
-        return fingerprint_of(self.database.store.cluster_id, instances)
+        return fingerprint_of(self.database.position().cluster_id, instances)
+
+    def fingerprint_header(self) -> dict[bytes, bytes]:
+        """Return the header that says which cluster's revisions a response has."""
+        return {HEADER.encode(): self.fingerprint().encode()}
 
     def wait(self, request: ApiRequest, awaited: object) -> Steps[Any]:
         """

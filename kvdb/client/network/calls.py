@@ -649,12 +649,14 @@ class Calls:
             )
         return response
 
-    async def connect(self, request: HTTPRequest, patient: bool) -> tuple[str, Stream]:
+    async def connect(
+        self, request: HTTPRequest, patient: bool
+    ) -> tuple[HTTPResponse, Stream]:
         """
         Send a request for a streamed response, with retries over the endpoints.
 
         @param patient: retry forever, without the timeout of a call.
-        @return: the endpoint, and the body of its response.
+        @return: the response, and its unread body.
         @raise ClientError: the stream could not be opened.
         """
         deadline = _NEVER if patient else self.reactor.seconds() + self.timeout
@@ -665,7 +667,7 @@ class Calls:
             raise error_of(
                 response.status, response.headers, response.body, response.endpoint
             )
-        return response.endpoint, body
+        return response, body
 
     def return_from(self, endpoint: str) -> str | None:
         """
@@ -673,15 +675,19 @@ class Calls:
         """
         return self.endpoints.return_from(endpoint, self.reactor.seconds())
 
-    async def connect_one(self, endpoint: str, request: HTTPRequest) -> Stream | None:
+    async def connect_one(
+        self, endpoint: str, request: HTTPRequest
+    ) -> tuple[HTTPResponse, Stream] | None:
         """Open a stream at one endpoint only, without retries; None if that fails."""
         exchange = self.transport.start_stream(endpoint, request)
         try:
-            _, body = await self._finish(endpoint, exchange, self.attempt_timeout)
+            response, body = await self._finish(
+                endpoint, exchange, self.attempt_timeout
+            )
         except NoResponse:
             self.endpoints.failed(endpoint)
             return None
-        return body
+        return None if body is None else (response, body)
 
     def failed(self, endpoint: str) -> None:
         """

@@ -12,7 +12,10 @@ Rules:
 * while the decoder or the callback is busy, changes are merged instead of queued.  So a
   slow function skips values that are out of date, and needs no growing buffer;
 * receiving a change does not make the mapping current: the change may wait for the
-  decoder, or may have waited in the network.  `staleness` counts both.
+  decoder, or may have waited in the network.  `staleness` counts both;
+* another cluster may have other values at the same revisions.  So the mapping lists the
+  keys again unless its watch is known to have resumed on the same cluster, and compares
+  the values.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ from collections.abc import (
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from hashlib import sha256
 from math import inf
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -41,6 +45,7 @@ from kvdb.client.recipes.layered import LayeredMapping
 from kvdb.client.recipes.service import Service
 from kvdb.client.recipes.tasks import Flag, Task, sleep
 from kvdb.client.watch import Watch
+from kvdb.common.fingerprint import is_same_cluster
 
 T = TypeVar("T")
 
@@ -55,6 +60,20 @@ that receives changes finds out whether they arrive late.
 
 MAX_PROBES: Final = 64
 """The most revisions of the cluster that a watched mapping remembers as not reached."""
+
+RELIST_SECONDS: Final = 10
+"""
+The longest random delay, in seconds, before a watched mapping lists its keys because it
+cannot tell on which cluster its watch has resumed.  All mappings of a failed member
+resume at once, and their listings would otherwise flood the new leader.
+"""
+
+
+class _Write(NamedTuple):
+    """The revision at which a key was written, and the digest of its value."""
+
+    revision: int
+    digest: bytes
 
 
 class _Probe(NamedTuple):
@@ -175,7 +194,9 @@ class WatchedMapping(Service, SnapshotReader[T]):
         self._snapshot: Snapshot[T] | None = None
         self._values: LayeredMapping[T] = LayeredMapping()
         self._errors: LayeredMapping[Exception] = LayeredMapping()
-        self._revisions: dict[str, int] = {}  # of each key's last received change
+        self._writes: dict[str, _Write] = {}  # the last one received for each key
+        self._fingerprint = ""  # of the cluster that was listed last
+        self._doubted_since = inf  # from when the changes may be another cluster's
         self._received_revision = 0
         self._received: _Changes = {}  # not yet given to the decoder
         self._received_at = inf  # when the oldest of those changes arrived
@@ -215,6 +236,7 @@ class WatchedMapping(Service, SnapshotReader[T]):
         current_at = min(
             max(self._current_at, heard_at),
             self._behind_since,
+            self._doubted_since,
             *(probe.at for probe in self._probes_ahead()),
         )
         return max(0.0, self._context.now() - current_at)
@@ -248,7 +270,7 @@ class WatchedMapping(Service, SnapshotReader[T]):
             while True:
                 revision = self._received_revision
                 try:
-                    if failures:
+                    if failures or self._doubted_since < inf:
                         await self._list()
                         revision = self._received_revision
                     await self._follow(ready)
@@ -288,18 +310,38 @@ class WatchedMapping(Service, SnapshotReader[T]):
             async for page in pages(start=first.next, revision=first.revision):
                 entries += page.entries
         listed = {self._name_of(entry.key): entry for entry in entries}
-        for name in self._revisions.keys() - listed:
+        for name in self._writes.keys() - listed:
             self._receive(name, None, first.revision)
+        is_same_history = first.revision >= self._received_revision and is_same_cluster(
+            self._fingerprint, first.fingerprint
+        )
         for name, entry in listed.items():
-            if self._revisions.get(name) != entry.revision:
-                self._receive(name, entry.value or b"", entry.revision)
-        self._received_all_of(first.revision, self._current_at)
+            value, known = entry.value or b"", self._writes.get(name)
+            if known is None or known.digest != sha256(value).digest():
+                self._receive(name, value, entry.revision)
+            elif is_same_history and known.revision != entry.revision:
+                # The callback also learns of a write that has kept the value.
+                self._receive(name, value, entry.revision)
+            else:
+                self._writes[name] = _Write(entry.revision, known.digest)
+        current_at = min(self._current_at, self._doubted_since)
+        self._received_all_of(first.revision, current_at)
+        self._fingerprint, self._doubted_since = first.fingerprint, inf
         self._current_at, self._probes = began, ()
 
     async def _follow(self, ready: Flag) -> None:
-        """Receive each further revision, until the watch fails."""
+        """Receive each further revision, until the watch fails or a listing is due."""
         watch = self._context.client.watch(self._prefix, since=self._received_revision)
         self._watch = watch
+        doubted = Flag(self._context.reactor)
+
+        def doubt() -> None:
+            if not doubted.is_set:
+                self._doubted_since = max(self._current_at, watch.heard_at)
+                doubted.set()
+
+        watch._expect_cluster(self._fingerprint, doubt)
+        closing = Task(self._context.reactor, self._close_after(doubted, watch))
         try:
             async with watch:
                 ready.set()
@@ -313,6 +355,18 @@ class WatchedMapping(Service, SnapshotReader[T]):
         finally:
             self._current_at = max(self._current_at, watch.heard_at)
             self._watch = None
+            await closing.stop()
+
+    async def _close_after(self, doubted: Flag, watch: Watch) -> None:
+        """
+        Close `watch` at a random time after `doubted` is set.  Until then it delivers
+        changes, so that an ordinary failover delays none.
+        """
+        await doubted.wait()
+        # Idempotency keys come from the client's source of randomness.
+        fraction = int(self._context.client.new_idempotency_key()[:4], 16) / 0x10000
+        await sleep(self._context.reactor, fraction * RELIST_SECONDS)
+        await watch.close()
 
     def _name_of(self, key: bytes) -> str:
         return key[len(self._prefix) :].decode(errors="surrogateescape")
@@ -321,9 +375,9 @@ class WatchedMapping(Service, SnapshotReader[T]):
         """Merge a key's new value, or None for its deletion, into the next snapshot."""
         self._received[name] = value
         if value is not None:
-            self._revisions[name] = revision
+            self._writes[name] = _Write(revision, sha256(value).digest())
             return
-        self._revisions.pop(name, None)
+        self._writes.pop(name, None)
         # Forgetting keys that came and went unpublished keeps the changes bounded.
         if not (name in self._values or name in self._errors or name in self._decoding):
             del self._received[name]

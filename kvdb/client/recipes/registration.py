@@ -67,7 +67,9 @@ class Registration(Service):
         """
         while True:
             record, revision = await self._read()
-            if record is None or record.revision == self._revision:
+            # In a cluster that has replaced ours, the revision may be another's write.
+            own = self._revision, self._value
+            if record is None or (record.revision, record.value) == own:
                 return [Compare(self.key, revision=self._revision if record else 0)]
             await self._context.wait_for_deletion(
                 self._context.client.watch(key=self.key, since=revision, keys_only=True)
@@ -75,7 +77,7 @@ class Registration(Service):
 
     async def _read(self) -> tuple[KeyValue | None, int]:
         """Return the key's record, if any, and the revision at which it was read."""
-        pages = self._context.client.pages(self.key, keys_only=True, page_keys=1)
+        pages = self._context.client.pages(self.key, page_keys=1)
         page = await anext(pages)
         is_found = page.entries and page.entries[0].key == self.key
         return page.entries[0] if is_found else None, page.revision

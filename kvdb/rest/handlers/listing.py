@@ -334,7 +334,7 @@ def _page_response(
             for one in page.prefixes
         ]
     fields |= {"next": None} if page.next is None else text_field("next", page.next)
-    response = json_response(200, fields)
+    response = json_response(200, fields, context.fingerprint_header())
     response.body = b'{"revision": %d, "keys": [%b], %b' % (
         revision,
         b", ".join(keys),

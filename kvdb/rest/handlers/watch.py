@@ -143,12 +143,14 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
     yield from context.wait(request, context.database.read_barrier())
     newest = context.database.store.revision
     if since is not None and since > newest:
+        # The Python client recognizes this refusal by its words.
         raise Problem(400, f"revision {since} is in the future: the newest is {newest}")
     reader = Reader(context, values)
     reader.watch = context.database.watch(selection, since, reader)
     # The response may begin much later, if the client's access must be checked again.
     reader.watch.pause()
-    return StreamingResponse(_HEADERS, context.clock, reader.begin, reader.watch.cancel)
+    headers = _HEADERS | context.fingerprint_header()
+    return StreamingResponse(headers, context.clock, reader.begin, reader.watch.cancel)
 
 
 def encoded(context: Context, changes: Sequence[Change], values: Values) -> bytes:

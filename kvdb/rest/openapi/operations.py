@@ -54,6 +54,11 @@ def _limit(default: int, maximum: int) -> Json:
 
 
 _BYTES: Final = string(format="binary")
+_FINGERPRINT: Final = {
+    "X-Kvdb-Fingerprint": string(
+        "The cluster to which the revisions belong, as `fingerprint` in the status."
+    )
+}
 _ETAG: Final = {
     "ETag": string("The revision of the last change, in quotes.", pattern='^"[0-9]+"$')
 }
@@ -216,7 +221,7 @@ _KEYS: Final[dict[Row, Operation]] = {
         "listKeys",
         "keys",
         "List or count keys",
-        {200: _json("A page of keys, sorted by their bytes.", "KeyPage")},
+        {200: _json("A page of keys, sorted by their bytes.", "KeyPage", _FINGERPRINT)},
         (
             _PREFIX,
             _START,
@@ -266,7 +271,11 @@ _KEYS: Final[dict[Row, Operation]] = {
         "watch",
         "keys",
         "Stream the changes of a key or a prefix",
-        {200: response("A stream of events.", {"text/event-stream": _EVENT})},
+        {
+            200: response(
+                "A stream of events.", {"text/event-stream": _EVENT}, _FINGERPRINT
+            )
+        },
         (
             _query("key", string("Watch only this key.", minLength=1)),
             _PREFIX,
