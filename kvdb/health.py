@@ -68,6 +68,9 @@ class Condition(enum.Enum):
     HALTED = "halted"
     """The member no longer takes part in the cluster, for example after a fatal error
     or because its data has diverged, and is about to exit."""
+    HELD_BACK = "held-back"
+    """The member has no data, and does not found a cluster, because a member of its
+    list answers for another one."""
 
 
 class Ability(enum.Enum):
@@ -172,6 +175,10 @@ EFFECTS: Final[Mapping[Condition, Effects]] = {
     # Its data may be the reason for the halt.  It still checks permissions, so that
     # writes that have committed get their responses.
     Condition.HALTED: Effects(frozenset(Ability) - {Ability.CHECK_RIGHTS}),
+    # If the other founders have elected a leader all the same, it follows that leader.
+    Condition.HELD_BACK: Effects(
+        frozenset(Ability) - {Ability.REPLICATE}, is_alarm=True
+    ),
 }
 """For each health condition, such as a full disk, what a member must not do while it
 holds, and whether an operator has to act."""

@@ -25,6 +25,8 @@ RUN = ROOT / "run"
 START_SECONDS = 30.0
 STOP_SECONDS = 15.0
 
+AFRESH = "To delete all keys and start afresh: make stop && rm -r data && make run"
+
 DIRECTLY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 """Bypasses proxies set in the environment: they cannot reach local ports."""
 
@@ -41,6 +43,7 @@ class Node:
         self.port = int(options[options.index("--port") + 1])
         self.pid_file = RUN / f"{name}.pid"
         self.log_file = RUN / f"{name}.log"
+        self.earlier_log = ""
         self.command = [
             str(Path(sys.executable).parent / "twistd"),
             f"--pidfile={self.pid_file}",
@@ -62,11 +65,11 @@ class Node:
             return None
         return pid if f"--pidfile={self.pid_file}".encode() in words else None
 
-    def ask(self, path: str) -> dict[str, object] | None:
+    def ask(self, path: str) -> dict[str, Any] | None:
         """The JSON response to a GET, or None."""
         try:
             with DIRECTLY.open(self.url + path, timeout=1) as answer:
-                value: dict[str, object] = json.load(answer)
+                value: dict[str, Any] = json.load(answer)
                 return value
         except (OSError, ValueError):
             return None
@@ -85,6 +88,7 @@ class Node:
         if self.pid() is not None:
             return None
         self.pid_file.unlink(missing_ok=True)
+        self.earlier_log = self.log()
         pipe = subprocess.PIPE
         return subprocess.Popen(
             self.command, cwd=ROOT, stdout=pipe, stderr=pipe, text=True
@@ -107,10 +111,24 @@ class Node:
         while time.monotonic() < deadline:
             if self.ask("/_/ready") is not None:
                 return True
+            if self.was_removed() or self.why_held_back():
+                break
             if self.pid() is None and time.monotonic() > deadline - START_SECONDS + 3:
                 break
             time.sleep(0.1)
         return False
+
+    def was_removed(self) -> bool:
+        """Whether the node has ended since `launch`, because it is no member."""
+        news = self.log().removeprefix(self.earlier_log)
+        removal = f"member {self.number} was removed from the cluster"
+        return self.pid() is None and removal in news
+
+    def why_held_back(self) -> str:
+        """The node's alarms if it refuses to found a second cluster; else empty."""
+        state = self.ask("/_/status") or {}
+        is_held_back = "held-back" in state.get("conditions", ())
+        return "\n".join(state["alarms"]) if is_held_back else ""
 
     def stop(self) -> bool:
         """Stop the node; return whether it has stopped."""
@@ -128,13 +146,16 @@ class Node:
         print(f"{self.name} stopped")
         return True
 
+    def log(self) -> str:
+        """The text of the log; empty if there is none."""
+        try:
+            return self.log_file.read_text(errors="replace")
+        except OSError:
+            return ""
+
     def log_tail(self) -> str:
         """The last lines of the log."""
-        try:
-            lines = self.log_file.read_text(errors="replace").splitlines()
-        except OSError:
-            return "(no log)"
-        return "\n".join(lines[-15:])
+        return "\n".join(self.log().splitlines()[-15:]) or "(no log)"
 
 
 def read_procfile() -> list[Node]:
@@ -150,6 +171,45 @@ def say_who_runs(nodes: list[Node]) -> None:
         print(f"still running: {', '.join(running)}; make stop stops all")
 
 
+def why_not_one_cluster(nodes: list[Node]) -> str:
+    """Advice if those of `nodes` that run are of several clusters; else empty."""
+    clusters: dict[str, list[str]] = {}
+    for node in nodes:
+        if node.pid() is not None and (state := node.ask("/_/status")):
+            clusters.setdefault(state["cluster_id"], []).append(node.name)
+    if len(clusters) <= 1:
+        return ""
+    groups = "; ".join(" and ".join(names) for names in clusters.values())
+    return (
+        f"The data in data/ is that of separate clusters: {groups}.  To keep one, and"
+        ' let the others join it, see "Two clusters" in docs/guides/troubleshooting.md.'
+    )
+
+
+def wait_for_cluster(nodes: list[Node]) -> list[Node]:
+    """Return the ready ones of `nodes`; after a failure, say why and return none."""
+    deadline = time.monotonic() + START_SECONDS
+    ready = []
+    for node in nodes:
+        print(f"{node.name}: waiting for {node.url} ", end="", flush=True)
+        if node.wait_ready(deadline):
+            print("- ready")
+            ready.append(node)
+        elif node.was_removed():
+            print(f"- stays down: member {node.number} was removed from the cluster")
+        elif why := node.why_held_back():
+            print(f"- holds back:\n{why}\n{AFRESH}")
+            return []
+        else:
+            print("- not ready in time.  The last lines of its log:")
+            print(node.log_tail())
+            return []
+    if why := why_not_one_cluster(read_procfile()):
+        print(f"{why}\n{AFRESH}")
+        return []
+    return ready
+
+
 def start(nodes: list[Node], everybody: bool) -> int:
     """Start `nodes` and print example commands; return the exit status."""
     RUN.mkdir(exist_ok=True)
@@ -158,17 +218,12 @@ def start(nodes: list[Node], everybody: bool) -> int:
     if len(started) < len(nodes):
         say_who_runs(nodes)
         return 1
-    deadline = time.monotonic() + START_SECONDS
-    for node in nodes:
-        print(f"{node.name}: waiting for {node.url} ", end="", flush=True)
-        if not node.wait_ready(deadline):
-            print("- not ready in time.  The last lines of its log:")
-            print(node.log_tail())
-            say_who_runs(nodes)
-            return 1
-        print("- ready")
+    ready = wait_for_cluster(nodes)
+    if not ready:
+        say_who_runs(nodes)
+        return 1
     if everybody:
-        first, last = nodes[0], nodes[-1]
+        first, last = ready[0], ready[-1]
         print(
             "\nTry:\n"
             f"  curl -L {first.url}/my-key -XPUT -d hello\n"

@@ -59,6 +59,7 @@ from kvdb.node.members.capabilities import Capabilities
 from kvdb.node.members.lost_members import LostMembers, is_named_lost
 from kvdb.node.members.member_upkeep import MemberUpkeep
 from kvdb.node.members.membership import Membership
+from kvdb.node.members.other_clusters import OtherClusters
 from kvdb.node.members.peer_starts import PeerStarts
 from kvdb.node.members.promotion import Promotions
 from kvdb.node.outbox import Outbox
@@ -150,6 +151,8 @@ class Node(PumpObserver):
     @ivar initial_users: the users with which a new cluster enables its accounts.
     @ivar access_digest: returns the digest of this member's access file; 0 without one.
     @ivar backup_destination: the storage at `NodeSettings.backup_url`, if that is set.
+    @ivar listed: the peer URLs of the other members in this member's options, by id.
+    @ivar note_held_back: called when this member declines to found a second cluster.
     @ivar read_lost: returns the members that an operator named as lost in a recovery.
     """
 
@@ -166,6 +169,7 @@ class Node(PumpObserver):
     capabilities: Capabilities = field(init=False)
     membership: Membership = field(init=False)
     admission: Admission = field(init=False)
+    other_clusters: OtherClusters = field(init=False)
     snapshots: Snapshots = field(init=False)
     failover: Failover = field(init=False)
     watches: Watches = field(init=False)
@@ -192,6 +196,8 @@ class Node(PumpObserver):
     backup_destination: BackupDestination | None = None
     read_lost: Callable[[], Sequence[LostMember]] = lambda: ()
     _lost_members: LostMembers = field(init=False)
+    listed: Mapping[int, str] = field(factory=dict, kw_only=True)
+    note_held_back: Callable[[], None] = field(default=lambda: None, kw_only=True)
     _shipper: BackupShipper | None = field(init=False, default=None)
     _observers: Sequence[PumpObserver] = field(init=False)
     _term_at_start: int = 0
@@ -292,6 +298,9 @@ class Node(PumpObserver):
             self.pump,
             self.reports.store_bytes,
         )
+        self.other_clusters = OtherClusters(
+            self.pump, network.connected, self.listed, self.note_held_back
+        )
         self.monitor = HealthMonitor(
             self.health,
             self.pump,
@@ -299,6 +308,7 @@ class Node(PumpObserver):
             lambda: self.membership.is_leaving,
             self._start_working_time,
             refused_by=self.admission.refused_by,
+            why_held_back=self.other_clusters.why_held_back,
         )
         self.lease_expiry = LeaseExpiry(
             store, self.clock, self.pump.write, time=self.working_time
@@ -331,6 +341,7 @@ class Node(PumpObserver):
             self.leadership,
             self.leader_calls,
             self.no_leader_log,
+            self.other_clusters,
             InitialAccounts(self.pump, store, self.initial_users),
             self.backup_progress,
             *([] if self._shipper is None else [self._shipper]),
@@ -580,6 +591,7 @@ class Node(PumpObserver):
         warnings = chain(
             self.capabilities.warnings(),
             self.membership.warnings(),
+            self.other_clusters.warnings(),
             self._lost_members.warnings(),
             self.backup_progress.warnings(),
             self.no_leader_log.warnings(),
@@ -625,6 +637,8 @@ class Node(PumpObserver):
 
     def messages_received(self, sender: int, messages: Sequence[Message]) -> None:
         """Process Raft messages, calls and their responses from the member `sender`."""
+        if self.other_clusters.is_founding:
+            messages = self.other_clusters.screen(messages)
         calls = [message for message in messages if message.type in CALL_TYPES]
         if calls:
             messages = [one for one in messages if one.type not in CALL_TYPES]
@@ -692,6 +706,7 @@ class Node(PumpObserver):
             self.pump.halt("this member was named as lost in a recovery")
             self._removed(refusal.text)
             return
+        self.other_clusters.refused(node_id, refusal)
         believed = self.admission.believed(node_id, refusal)
         if not believed:
             # This cannot wait for a tick, since a vote may be requested before it.

@@ -57,10 +57,15 @@ from kvdb.rest.monitoring import Monitoring, make_monitoring_site
 from kvdb.rest.server import make_site
 from kvdb.server.audit_service import AuditService
 from kvdb.server.backup_threads import open_destination
-from kvdb.server.config.cluster_option import cluster_warnings, peer_url_warnings
+from kvdb.server.config.cluster_option import (
+    cluster_warnings,
+    other_members,
+    peer_url_warnings,
+)
 from kvdb.server.config.listen_urls import Listener, advertised_url
 from kvdb.server.config.options import Options
 from kvdb.server.config.settings import Settings
+from kvdb.server.held_back import HeldBackNote
 from kvdb.server.host import Host, RealHost
 from kvdb.server.join_service import JoinService
 from kvdb.server.listeners import Listeners
@@ -228,6 +233,7 @@ class NodeService(Service):
             security.note_peer_address(listening.getHost().host)
             return cast(IListeningPort, listening)
 
+        note = HeldBackNote(self._host.filesystem, self._settings.data_dir)
         node = Node(
             reactor,
             source,
@@ -237,6 +243,8 @@ class NodeService(Service):
             self._stop,
             self._host.time_of_day,
             more_warnings=self.warnings,
+            listed=other_members(self._settings.cluster, self._settings.peer_url, url),
+            note_held_back=partial(note.write, own),
             moves=moves,
             forget_moves=file.remove,
             read_lost=partial(read_lost_members, file.filesystem, file.directory),

@@ -25,6 +25,7 @@ from kvdb.node.storage.replica import Replica, open_replica
 from kvdb.raft.messages import NO_NODE
 from kvdb.server.config.own_id import listed_id, why_no_id
 from kvdb.server.config.settings import Settings
+from kvdb.server.held_back import HeldBackNote, undo_founding
 from kvdb.server.host import Host
 from kvdb.server.preflight import StartupError
 from kvdb.store.commands import Member
@@ -110,8 +111,12 @@ class LogService(Service):
                 " {what}",
                 what=self.log.repaired,
             )
+        note = HeldBackNote(host.filesystem, settings.data_dir)
+        if note.check(self.log):
+            self._follow_new_options(self.log)
         if self.log.identity is None or self.log.identity.node_id == NO_NODE:
-            self._check_no_store()
+            if not note.exists():  # `undo_founding` leaves an empty store
+                self._check_no_store()
             self.log.set_identity(self._first_identity(self.log.identity))
         identity = self.log.identity
         assert identity is not None, "an identity was just recorded"
@@ -122,6 +127,14 @@ class LogService(Service):
             )
         if not identity.is_format_1:
             self._count_start(self.log, identity)
+
+    def _follow_new_options(self, opened: WriteAheadLog) -> None:
+        """Let a founder that has held back join a cluster, or found a different one."""
+        new = self._first_identity(self.identity)
+        if new.cluster_id != self.identity.cluster_id:
+            log.info("this member has held back and has no data: its new options apply")
+            engines = self._host.engines(f"{self._settings.data_dir}/store")
+            undo_founding(opened, engines, new)
 
     def _first_identity(self, earlier: WalIdentity | None) -> WalIdentity:
         """

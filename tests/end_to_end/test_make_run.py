@@ -2,58 +2,12 @@
 
 from __future__ import annotations
 
-import os
-import shutil
 import socket
-import subprocess
-import sys
-from collections.abc import Iterator
-from pathlib import Path
 
-import pytest
-from attrs import frozen
+from tests.support.checkout import Checkout, checkout
+from tests.support.processes import ask, until
 
-from tests.support import ROOT
-from tests.support.processes import ask, free_ports, until
-
-
-@frozen
-class Checkout:
-    """A directory with a Procfile that uses free ports."""
-
-    path: Path
-    ports: list[int]
-
-    def say(self, *words: str, status: int = 0) -> list[str]:
-        """The lines that the script prints."""
-        done = subprocess.run(
-            [sys.executable, "scripts/cluster.py", *words],
-            cwd=self.path,
-            env=os.environ | {"http_proxy": "http://127.0.0.1:9", "no_proxy": ""},
-            capture_output=True,
-            text=True,
-            timeout=90,
-            check=False,
-        )
-        assert (done.returncode, done.stderr) == (status, ""), done.stdout
-        return done.stdout.splitlines()
-
-
-@pytest.fixture
-def checkout(tmp_path: Path) -> Iterator[Checkout]:
-    text = (ROOT / "Procfile").read_text()
-    ports = free_ports(6)
-    fixed = (12380, 22380, 32380, 12379, 22379, 32379)
-    for written, free in zip(fixed, ports, strict=True):
-        text = text.replace(str(written), str(free))
-    (tmp_path / "Procfile").write_text(text)
-    (tmp_path / "scripts").mkdir()
-    shutil.copy(ROOT / "scripts" / "cluster.py", tmp_path / "scripts")
-    found = Checkout(tmp_path, ports)
-    try:
-        yield found
-    finally:
-        found.say("stop")
+__all__ = ["checkout"]
 
 
 def test_make_run(checkout: Checkout) -> None:
@@ -80,17 +34,28 @@ def test_make_run(checkout: Checkout) -> None:
     assert ask("DELETE", f"{urls[0]}/3").status == 204
     third = checkout.path / "run" / "kvdb3.pid"
     until(lambda: not third.exists(), "member 3 ends")
-    said = checkout.say("start", status=1)
+    said = checkout.say("start")
     assert said[:2] == ["kvdb1 is already running", "kvdb2 is already running"]
-    assert "not ready in time" in said[4]
-    assert any("member 3 was removed from the cluster" in line for line in said[5:])
-    assert said[-1] == "still running: kvdb1, kvdb2; make stop stops all"
+    assert said[4].endswith("stays down: member 3 was removed from the cluster")
+    assert f"  curl -L {urls[1]}/my-key" in said
     assert "member 9 is not in the Procfile" in checkout.say("stop", "9", status=2)[0]
     assert checkout.say("stop") == [
         "kvdb3 is not running",
         "kvdb2 stopped",
         "kvdb1 stopped",
     ]
+
+
+def test_the_data_of_separate_clusters(checkout: Checkout) -> None:
+    procfile = checkout.path / "Procfile"
+    alone = (
+        f"kvdb{n}: twistd kvdb --id {n} --port {checkout.ports[n - 1]}"
+        f" --cluster {n}=http://127.0.0.1:{checkout.ports[n + 2]}\n"
+        for n in (1, 2)
+    )
+    procfile.write_text("".join(alone))
+    said = checkout.say("start", status=1)
+    assert "separate clusters: kvdb1; kvdb2." in said[2] and "afresh" in said[3]
 
 
 def test_port_in_use(checkout: Checkout) -> None:

@@ -49,6 +49,7 @@ _LEVELS: Final = {
     Condition.STORE_DAMAGED: LogLevel.critical,
     Condition.DATA_GONE: LogLevel.critical,
     Condition.REFUSED: LogLevel.warn,
+    Condition.HELD_BACK: LogLevel.warn,
 }
 """The log level at which the health monitor announces that a health condition has
 begun.  The conditions not listed here are normal whenever a member starts, or are
@@ -67,6 +68,7 @@ class HealthMonitor(PumpObserver):
         cluster committed before the member started.
     @ivar refused_by: returns the ids of the members that refuse this one because they
         know it by an earlier data directory.
+    @ivar why_held_back: returns why this member does not found a cluster, or None.
     """
 
     health: Health
@@ -83,6 +85,7 @@ class HealthMonitor(PumpObserver):
     _tick_number: int = field(init=False)
     _cannot_apply_since: float | None = None
     refused_by: Callable[[], Sequence[int]] = field(default=tuple, kw_only=True)
+    why_held_back: Callable[[], str | None] = field(default=lambda: None, kw_only=True)
     _halted_for: str | None = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -270,6 +273,8 @@ class HealthMonitor(PumpObserver):
                 " before you stop it (GET /_/snapshot?consistency=stale), and restore"
                 " that backup.  Otherwise replace it (kvdbctl member replace ID)",
             )
+        if why := self.why_held_back():
+            yield Condition.HELD_BACK, why
         if peers := self.refused_by():
             yield (
                 Condition.REFUSED,

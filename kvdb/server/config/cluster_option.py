@@ -31,6 +31,12 @@ def cluster_warnings(
         )
 
 
+def other_members(cluster: Mapping[int, str], *own_urls: str) -> dict[int, str]:
+    """Return the entries of `--cluster` that have none of a member's own peer URLs."""
+    own = [read_url(url) for url in own_urls]
+    return {node: url for node, url in cluster.items() if read_url(url) not in own}
+
+
 def peer_url_warnings(configured: str, stored: str) -> Iterator[str]:
     """Yield a warning if `--peer-url` differs from the member's URL in its data."""
     if read_url(configured) != read_url(stored):

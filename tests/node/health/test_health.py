@@ -60,11 +60,11 @@ def test_every_condition_has_effects_a_row_in_the_manual_and_a_cause():
 
 
 def test_the_bits_of_conditions_never_change():
-    names = [one.value for one in from_bits(0b11_1111_1111_1111)]
+    names = [one.value for one in from_bits(0b111_1111_1111_1111)]
     assert names == [
         *("replaying", "catching-up", "no-leader", "leaving", "no-space", "disk-full"),
         *("disk-hung", "engine-stalled", "behind", "store-damaged", "data-gone"),
-        *("disk-slow", "refused", "halted"),
+        *("disk-slow", "refused", "halted", "held-back"),
     ]
     assert from_bits(to_bits([Condition.BEHIND]) | 1 << 31) == [Condition.BEHIND]
 
@@ -231,6 +231,12 @@ def refuse_its_directory(cluster, leader, node):
     return node
 
 
+def meet_another_cluster(cluster, leader, node):
+    node = empty_the_directory(cluster, leader, node)
+    node.refused(leader.pump.node_id, Refusal(RefusalCode.WRONG_CLUSTER, "no"))
+    return node
+
+
 def diverge(cluster, leader, node):
     node.stop = lambda why, status: None  # its clients' connections are still open
     node.reports.diverged("its data has diverged")
@@ -252,6 +258,7 @@ CAUSES = {
     Condition.DISK_SLOW: hang_the_disk,
     Condition.REFUSED: refuse_its_directory,
     Condition.HALTED: diverge,
+    Condition.HELD_BACK: meet_another_cluster,
 }
 
 

@@ -1,0 +1,181 @@
+"""
+Keeps founders from creating a second cluster, and warns where there may be two.
+
+A member with data ignores `--cluster`.  So if one member of a list has run before, the
+others, being a majority, could elect a leader of their own, and both clusters would
+serve the same clients.
+
+Rules:
+
+* A founder without data takes no part in its cluster's first election while a member of
+  its list answers for another cluster, or may still do so.  It drops the messages of
+  that election, which Raft always allows.
+* It does follow a leader, and votes for a candidate with data: that cluster exists
+  already, and may need this member for its majority.
+* A member with data only warns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import Final
+
+from attrs import define, field
+from twisted.logger import Logger
+
+from kvdb.common.escaping import shell_word
+from kvdb.common.manual import manual_page
+from kvdb.health import Condition
+from kvdb.node.pump import Pump, PumpObserver
+from kvdb.peer.handshake import Refusal, RefusalCode
+from kvdb.raft.messages import NO_NODE, Message, MessageType
+from kvdb.store.membership.founding import FIRST_REVISION
+from kvdb.store.store_state import BOOTSTRAP_INDEX
+
+log = Logger(namespace="kvdb.node")
+
+ANSWER_SECONDS: Final = 5.0
+"""How long a founder waits for a silent member of its list, after its own start or that
+member's last answer.  It is more than twice the longest pause between two dials."""
+
+_REQUESTS: Final = frozenset({MessageType.PRE_VOTE, MessageType.VOTE})
+_RESPONSES: Final = frozenset({MessageType.PRE_VOTE_RESP, MessageType.VOTE_RESP})
+
+
+@define(slots=True, eq=False)
+class OtherClusters(PumpObserver):
+    """
+    Tracks the addresses of members at which another cluster answers, and holds a
+    founder back because of them.
+
+    @ivar connected: returns the ids of the members that have accepted this one.
+    @ivar listed: the peer URLs of the other members in this member's options, by id.
+    @ivar note_held_back: called when this member begins to hold back.
+    @ivar is_founding: whether this member is a founder that had no data at the last
+        tick.  For speed, only then need messages pass through `screen`.
+    @ivar _foreign: by member id, when its address last answered for another cluster.
+    @ivar _campaign_in: the ticks until this member makes up for an election whose
+        messages it has dropped; 0 if it has dropped none.
+    """
+
+    pump: Pump
+    connected: Callable[[], Collection[int]]
+    listed: Mapping[int, str]
+    note_held_back: Callable[[], None]
+    is_founding: bool = field(init=False)
+    _silent: set[int] = field(init=False)
+    _started_at: float = field(init=False)
+    _foreign: dict[int, float] = field(init=False, factory=dict)
+    _campaign_in: int = field(init=False, default=0)
+    _logged: Sequence[str] = field(init=False, default=())
+
+    def __attrs_post_init__(self) -> None:
+        self.is_founding = self._has_no_data()
+        self._silent = set(self.pump.store.members) - {self.pump.node_id}
+        self._started_at = self.pump.clock.seconds()
+
+    def _has_no_data(self) -> bool:
+        store, last_index = self.pump.store, self.pump.raw_node.raft.log.last_index()
+        # A restored store is at the same index, but has a later revision.
+        return (
+            last_index == store.applied_index == BOOTSTRAP_INDEX
+            and store.revision <= FIRST_REVISION
+        )
+
+    def refused(self, node_id: int, refusal: Refusal) -> None:
+        """Note a refusal that came from the address of the member `node_id`."""
+        is_member = node_id in self.pump.store.members
+        if is_member and refusal.code is RefusalCode.WRONG_CLUSTER:
+            if not self._foreign and self._has_no_data():
+                self.note_held_back()
+            self._foreign[node_id] = self.pump.clock.seconds()
+
+    def _foreign_members(self) -> list[int]:
+        """The sorted ids of the members at whose addresses another cluster answers."""
+        oldest = self.pump.clock.seconds() - ANSWER_SECONDS
+        self._foreign = {
+            node: when
+            for node, when in self._foreign.items()
+            if when > oldest
+            and node in self.pump.store.members
+            and node not in self.connected()
+        }
+        return sorted(self._foreign)
+
+    def _must_wait(self) -> bool:
+        self._silent.difference_update(self.connected())
+        is_early = self.pump.clock.seconds() < self._started_at + ANSWER_SECONDS
+        return bool(self._foreign_members() or (self._silent and is_early))
+
+    def screen(self, messages: Sequence[Message]) -> Sequence[Message]:
+        """Return `messages` without those of a first election that has to wait."""
+        if not (self._has_no_data() and self._must_wait()):
+            return messages
+        passed = [one for one in messages if not _is_of_first_election(one)]
+        if len(passed) < len(messages):
+            # The founders stop waiting together.  Each takes another tick, so that they
+            # do not split the votes.
+            rank = sum(node < self.pump.node_id for node in self.pump.store.members)
+            self._campaign_in = 1 + 2 * rank
+        return passed
+
+    def ticked(self) -> None:
+        pump = self.pump
+        self.is_founding = self.is_founding and self._has_no_data()
+        if self.is_founding and not self._must_wait() and self._campaign_in:
+            self._campaign_in -= 1
+            if not self._campaign_in and pump.vote == NO_NODE and pump.may_campaign:
+                pump.campaign()
+        logged, self._logged = self._logged, list(self.warnings())
+        for warning in self._logged:
+            if warning not in logged:
+                log.warn("WARNING: {warning}", warning=warning)
+
+    def why_held_back(self) -> str | None:
+        """Why this founder holds back, and the ways out; None if it does not."""
+        foreign = self._foreign_members()
+        if not (foreign and self._has_no_data()):
+            return None
+        own_url = self.pump.store.members[self.pump.node_id].url
+        return (
+            f"{self._describe(foreign[0])}, so this member, which has no data, does not"
+            f" found a second one.  To start afresh, stop member {foreign[0]}, delete"
+            " its data directory with all its keys, and start it with the same"
+            " --cluster and --cluster-token as this member.  Or join that cluster: run"
+            f" kvdbctl member add {shell_word(own_url)}, and restart this member with"
+            " --join as that command says"
+        )
+
+    def _describe(self, node_id: int) -> str:
+        url = self.pump.store.members[node_id].url
+        return f"member {node_id} at {url} answers for another cluster"
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the signs of a second cluster that a member with data can see."""
+        if self.is_founding and self._has_no_data():
+            return
+        for node in self._foreign_members():
+            yield f"{self._describe(node)}, whose clients see other keys: {_see_page()}"
+        store = self.pump.store
+        # Until it has caught up, the log may hold members that the store lacks.
+        is_current = Condition.CATCHING_UP not in self.pump.health.conditions
+        if is_current and store.members.keys() == {self.pump.node_id}:
+            urls = [url for n, url in self.listed.items() if n not in store.removed]
+            if urls:
+                yield (
+                    "this member is a cluster of its own, although --cluster also lists"
+                    f" {', '.join(urls)}: that list is ignored, since there is data. "
+                    " Add those members, or correct the list.  If they serve clients"
+                    f" already, they have other keys: {_see_page()}"
+                )
+
+
+def _is_of_first_election(message: Message) -> bool:
+    """Whether `message`, to a founder without data, would help to elect such a one."""
+    if message.type in _REQUESTS:
+        return message.index <= BOOTSTRAP_INDEX
+    return message.type in _RESPONSES
+
+
+def _see_page() -> str:
+    return f'see "Two clusters" in {manual_page("guides/troubleshooting.md")}'
