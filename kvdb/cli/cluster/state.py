@@ -13,6 +13,7 @@ from typing import Final
 import click
 from attrs import asdict
 
+from kvdb.cli.cluster.lost_addresses import lost_in_profile, report_returned
 from kvdb.cli.cluster.members import (
     ID,
     MEMBER_POLL_SECONDS,
@@ -86,14 +87,25 @@ async def transfer(session: Session, node: int | None) -> None:
 
 
 @click.command("status", cls=Command)
-@short_job
-async def status(session: Session) -> int:
+def status() -> Job:
     """
     Print the state of all members, with alarms and warnings.
 
-    The exit status is 1 if the cluster has no leader, or if the endpoints belong to
-    separate clusters.
+    The exit status is 1 if the cluster has no leader, if the endpoints belong to
+    separate clusters, or if a machine that "apply --recover" has recorded as lost in
+    the profile's directory serves the old cluster.
     """
+    lost = lost_in_profile()
+
+    async def job(session: Session) -> int:
+        exit_status = await _print_status(session)
+        return FAILED if await report_returned(session, lost) else exit_status
+
+    return ShortJob(job)
+
+
+async def _print_status(session: Session) -> int:
+    """Print the state of the endpoints' cluster, and return the exit status."""
     members = await session.client.members(of_leader=True)
     statuses = await _statuses(session, member_endpoints(session, members))
     # An advertised URL, such as one on localhost, may lead elsewhere from this machine,

@@ -185,6 +185,7 @@ def test_recover_dry_run_creates_nothing(member: Path, tmp_path: Path) -> None:
     found = json.loads(result.stdout)
     assert "the other members [2, 3] are discarded" in found.pop("warnings")[0]
     assert found == {
+        "instances": {},
         "cluster_id": "0000000001234567",
         "id": 1,
         "role": "voter",
