@@ -34,7 +34,11 @@ from twisted.internet.defer import (
     maybeDeferred,
 )
 from twisted.internet.error import CannotListenError
-from twisted.internet.interfaces import IListeningPort, IProtocolFactory
+from twisted.internet.interfaces import (
+    IListeningPort,
+    IProtocolFactory,
+    IStreamClientEndpoint,
+)
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -258,12 +262,18 @@ class NodeService(Service):
                 NoteFiles(self._host.filesystem, replica.log.directory),
             ),
         )
+        secured_dial = security.dial(tcp_dial(reactor))
+
+        def dial(peer_url: str) -> IStreamClientEndpoint:
+            node.other_clusters.check_dial(peer_url, node.network.connected_from())
+            return secured_dial(peer_url)
+
         self.peers = Peers(
             reactor,
             source,
             node,
             listen,
-            security.dial(tcp_dial(reactor)),
+            dial,
             authenticator=security.authenticator(url),
             former_urls=FormerURLs(evolve(file, name=FORMER_URLS), node.fail),
             instance_of=node.known_instance,

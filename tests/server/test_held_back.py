@@ -5,6 +5,13 @@ import pytest
 from tests.support.processes import LocalCluster, until
 
 
+def join(node, leader):
+    node.start()
+    assert leader.ask("POST", f"/{node.number}", node.peer_url.encode()).status == 204
+    node.wait_ready()
+    assert node.get("k") == b"v"
+
+
 @pytest.mark.slow
 def test_founders_that_held_back_join_on_their_directories(tmp_path):
     cluster = LocalCluster(tmp_path)
@@ -25,21 +32,20 @@ def test_founders_that_held_back_join_on_their_directories(tmp_path):
         third.start()
         for node in (second, third):
             until(lambda n=node: "not found a second" in n.log, "it holds back")
-        for node in (second, third):
-            assert b"--join" in node.put("k", b"w").body
-            node.kill()
-            node.options.append("--join")
+        assert b"--join" in second.put("k", b"w").body
+        # Member 3 keeps running, and must not draw member 2 into its own cluster.
+        second.kill()
+        until(lambda: "is not dialled" in third.log, "member 3 leaves it alone")
+        second.options.append("--join")
+        join(second, first)
+        third.kill()
+        third.options.append("--join")
         # Member 3 learns its id from the cluster, and is restarted while it waits.
         third.options[:2] = [f"--peer-url={third.peer_url}", "--data-dir=data/kvdb-3"]
         third.start()
         until(lambda: third.ready() or "waiting for the" in third.log, "it waits")
         third.kill()
-        for node in (second, third):
-            added = first.ask("POST", f"/{node.number}", node.peer_url.encode())
-            assert added.status == 204
-            node.start()
-            node.wait_ready()
-            assert node.get("k") == b"v"
+        join(third, first)
         assert "a cluster of its own" not in str(first.status()["warnings"])
         second.kill()
         second.start()

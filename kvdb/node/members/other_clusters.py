@@ -64,7 +64,7 @@ class OtherClusters(PumpObserver):
     note_held_back: Callable[[], None]
     is_founding: bool = field(init=False)
     _silent: set[int] = field(init=False)
-    _started_at: float = field(init=False)
+    _waits_since: float = field(init=False)
     _foreign: dict[int, float] = field(init=False, factory=dict)
     _campaign_in: int = field(init=False, default=0)
     _logged: Sequence[str] = field(init=False, default=())
@@ -72,7 +72,7 @@ class OtherClusters(PumpObserver):
     def __attrs_post_init__(self) -> None:
         self.is_founding = self._has_no_data()
         self._silent = set(self.pump.store.members) - {self.pump.node_id}
-        self._started_at = self.pump.clock.seconds()
+        self._waits_since = self.pump.clock.seconds()
 
     def _has_no_data(self) -> bool:
         store, last_index = self.pump.store, self.pump.raw_node.raft.log.last_index()
@@ -88,7 +88,8 @@ class OtherClusters(PumpObserver):
         if is_member and refusal.code is RefusalCode.WRONG_CLUSTER:
             if not self._foreign and self._has_no_data():
                 self.note_held_back()
-            self._foreign[node_id] = self.pump.clock.seconds()
+            # The wait for silent members begins anew, since they are not dialled now.
+            self._foreign[node_id] = self._waits_since = self.pump.clock.seconds()
 
     def _foreign_members(self) -> list[int]:
         """The sorted ids of the members at whose addresses another cluster answers."""
@@ -104,7 +105,7 @@ class OtherClusters(PumpObserver):
 
     def _must_wait(self) -> bool:
         self._silent.difference_update(self.connected())
-        is_early = self.pump.clock.seconds() < self._started_at + ANSWER_SECONDS
+        is_early = self.pump.clock.seconds() < self._waits_since + ANSWER_SECONDS
         return bool(self._foreign_members() or (self._silent and is_early))
 
     def screen(self, messages: Sequence[Message]) -> Sequence[Message]:
@@ -118,6 +119,20 @@ class OtherClusters(PumpObserver):
             rank = sum(node < self.pump.node_id for node in self.pump.store.members)
             self._campaign_in = 1 + 2 * rank
         return passed
+
+    def check_dial(self, url: str, callers: Collection[int]) -> None:
+        """
+        Check that this member may dial `url`.  While it holds back, a fellow founder
+        may be restarted with `--join`, and would join whichever cluster dials it first.
+
+        @param callers: the members that have connected to this one.
+        @raise ValueError: it must not dial there now.
+        """
+        foreign = self._foreign_members()
+        if foreign and self._has_no_data():
+            for member in self.pump.store.members.values():
+                if member.url == url and member.id not in (*foreign, *callers):
+                    raise ValueError("it is not dialled while this member holds back")
 
     def ticked(self) -> None:
         pump = self.pump
