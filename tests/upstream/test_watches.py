@@ -34,13 +34,13 @@ def test_a_slow_watch_gets_every_event_or_is_told_of_the_compaction(beyond):
     client = single()
     client.put(b"a")
     watch = client.watch(key=b"a")
-    watch.is_full = True
+    watch.responses.is_full = True
     watch.requests.pause()
     deleted = client.call("DeleteRange", key=b"a").header.revision
     created = client.put(b"a")
     client.call("Compact", revision=deleted + beyond)
     client.cluster.until(lambda: client.node.replica.store.is_swept)
-    watch.is_full = False
+    watch.responses.is_full = False
     watch.requests.resume()
     if beyond:
         [ended] = watch.receive()
