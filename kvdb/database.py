@@ -676,7 +676,9 @@ class Database(Protocol):
         self, node_id: int, idempotency_key: bytes = b""
     ) -> Deferred[None]:
         """
-        Remove a member; fires once it is out of the committed configuration.
+        Remove a member; fires once it is out of the committed configuration.  The
+        caller first waits for a `read_barrier`, so that this member knows the current
+        members, and checks the client's permission after that wait.
 
         @raise UnknownMember, MembershipRefused: with the reason.
         """

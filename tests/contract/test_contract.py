@@ -217,11 +217,15 @@ def test_a_stale_read_that_waits_is_allowed_again(path, start, monkeypatch):
         assert answer.status == (Code.UNAVAILABLE if path.is_etcd else 503), access
 
 
-def test_a_promotion_that_waits_for_its_barrier_honors_a_revocation():
-    path = evolve(PATHS[0], target="POST /_/members/1/promote", body=None)
+@pytest.mark.parametrize(
+    ("target", "status"),
+    [("POST /_/members/1/promote", 200), ("DELETE /_/members/1", 204)],
+)
+def test_a_change_of_members_honors_a_revocation_during_its_barrier(target, status):
+    path = evolve(PATHS[0], target=target, body=None)
     member = Member(path, "klein", "accounts")
     member.database.apply(ChangeAccounts(AccountChange.GRANT_ROLE, b"user", b"root"))
-    assert member.ask("user").status == 200
+    assert member.ask("user").status == status
     revocation = ChangeAccounts(AccountChange.REVOKE_ROLE, b"user", b"root")
     read_barrier = member.database.read_barrier
 

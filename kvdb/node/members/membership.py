@@ -152,7 +152,6 @@ class Membership(PumpObserver):
         Propose the removal of a member, unless the remaining voters could not form a
         majority (see `Database.remove_member`).
         """
-        yield self.pump.read_barrier()
 
         def check() -> int:
             if node_id in self.store.members or not idempotency_key:

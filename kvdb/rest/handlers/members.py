@@ -173,7 +173,9 @@ def _add(
 def _remove(context: Context, request: ApiRequest, node: bytes) -> Steps[Response]:
     check_query(request.args, ())
     token = idempotency_key_of(request.header("idempotency-key"))
-    yield context.database.remove_member(member_id_of(node), token)
+    node_id = member_id_of(node)
+    yield from context.wait(request, context.database.read_barrier())
+    yield context.database.remove_member(node_id, token)
     return Response(204)
 
 
