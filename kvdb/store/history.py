@@ -191,6 +191,7 @@ class History:
         as in a transaction, since `Store.take_joined` last reset the counter.
     @ivar deleted: bytes of the records that were deleted since the store was opened.
     @ivar deleted_keys: the number of those records.
+    @ivar deleted_key_bytes: the bytes of their keys.
     @ivar has_unswept_parts: whether some parts of the revision `swept` are yet to be
         removed.  That revision counts as swept from its first removed part on, so that
         nobody reads the rest.
@@ -206,6 +207,7 @@ class History:
     joined: int = 0
     deleted: int = 0
     deleted_keys: int = field(default=0, kw_only=True)
+    deleted_key_bytes: int = field(default=0, init=False)
     _events: list[bytes] = field(factory=list)
     _records_bytes: int = 0
     has_unswept_parts: bool = field(default=False, kw_only=True)
@@ -274,6 +276,7 @@ class History:
         self.joined += joins
         self.deleted += len(key) + len(old)
         self.deleted_keys += 1
+        self.deleted_key_bytes += len(key)
         event = Event(CommandType.DELETE, previous, time_ms, key, joins)
         self._events.append(encode_event(event))
 
@@ -298,6 +301,7 @@ class History:
         self.joined += len(events) - 1 + joins
         self.deleted += key_bytes + record_bytes
         self.deleted_keys += len(events)
+        self.deleted_key_bytes += key_bytes
 
     def keep_record(
         self, batch: WriteBatch, key: bytes, revision: int, record: bytes

@@ -710,6 +710,11 @@ class Store(StoreReads):
         """The number of keys that were deleted since the store was loaded."""
         return self._history.deleted_keys
 
+    @property
+    def deleted_key_bytes(self) -> int:
+        """The bytes of the keys that `deleted_keys` counts, without their values."""
+        return self._history.deleted_key_bytes
+
     def discarded_bytes(self) -> int:
         """Approximate size of all history that was ever compacted, in bytes."""
         return self._history.written - self.history_bytes()

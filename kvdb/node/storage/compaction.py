@@ -331,7 +331,19 @@ class Compaction(PumpObserver):
             self._collect_garbage()
             self._run_scheduled_reclaim()
             self._limit_history()
+        if not self._is_space_returning():
+            self.pump.gate.note_reclaimed()
         self._log_read_failure()
+
+    def _is_space_returning(self) -> bool:
+        """Whether history is being compacted, swept, or dropped from the files."""
+        store = self.pump.store
+        return (
+            self._compacting
+            or not store.is_swept
+            or self._reclaim_in is not None
+            or (store.engine.is_reclaiming and not store.engine.is_reclaim_deferred)
+        )
 
     def _log_read_failure(self) -> None:
         """Log the last failed read of the store, whichever work or request met it."""

@@ -11,6 +11,8 @@ Rules:
   space are no majority.  So are large deletions, which first add to the history;
 * a deletion is also refused if its history would not fit on this member's disk, since
   only a flush could then free the space that the flush needs;
+* on a full disk, deletions wait for the engine to drop the tombstones of earlier ones,
+  before these take the space that it needs to do so;
 * as the engine's backlog grows, fewer bytes are proposed in a tick, so that short
   writes are hardly delayed; when it is full, nothing is proposed, appended or applied;
 * writes are also slowed down while they wait for the space of discarded history.
@@ -50,12 +52,16 @@ SLOW_BYTES_PER_SECOND: Final = 32 << 20
 write to disk reaches the threshold `SLOW_BACKLOG`.  The rate falls to 0 as the backlog
 approaches its maximum, `FULL_BACKLOG`."""
 
-_KEY_COPIES: Final = 5
+_KEY_COPIES: Final = 7
 """How often a deletion writes a key besides its copy in the history: in the event, the
-record of the deletion, and tombstones."""
+record of the deletion, and the tombstones of those, of the key and of its lease."""
 
 _DELETED_KEY_BYTES: Final = 200
 """The approximate bytes that those writes take for each key, besides the key itself."""
+
+_TOMBSTONE_SHARE: Final = 8
+"""On a full disk, the copies of deleted keys may take the fraction
+1 / `_TOMBSTONE_SHARE` of the free space before deletions wait for a reclaim."""
 
 _LARGEST_DELETION: Final = Usage(MAX_DELETED_KEYS, MAX_DELETED_BYTES)
 
@@ -92,6 +98,7 @@ class WriteGate:
     stalled_seconds: float = 0.0
     space_rate: float = field(default=math.inf, init=False)
     is_tight: bool = field(default=False, init=False)
+    _reclaimed_cost: int = field(default=0, init=False)  # of `_deletion_cost`
     _is_behind: bool = field(default=False, init=False)
     _waits_for_space: bool = field(default=False, init=False)
     _waits_for_flush: bool = False
@@ -121,12 +128,11 @@ class WriteGate:
         if adds_data(command):
             hint = "Delete keys or free some space, or ask another member."
             raise NoSpace(str(full), hint)
-        if (
-            isinstance(command, Delete | Transaction | EndLease)
-            and self._disk.needs_flush()
+        if isinstance(command, Delete | Transaction | EndLease) and (
+            self._disk.needs_flush() or self._has_many_tombstones()
         ):
             # Deleted values are copied to the history, so more deletions could use up
-            # the space that the next flush needs.
+            # the space that the next flush or reclaim needs.
             raise NoSpace(str(full), "Retry; with --history 0, compact first.")
         if isinstance(command, Transaction) and self._deletes_much(command):
             raise NoSpaceForHistory(
@@ -146,6 +152,22 @@ class WriteGate:
         if is_short and self._store.known_version >= LARGE_CHANGES:
             return evolve(command, is_short_of_space=True)
         return command
+
+    def note_reclaimed(self) -> None:
+        """Record that no more space is about to come back from earlier deletions."""
+        self._reclaimed_cost = self._deletion_cost()
+
+    def _has_many_tombstones(self) -> bool:
+        """Whether deletions are too far ahead of the engine's reclaim."""
+        cost = self._deletion_cost() - self._reclaimed_cost
+        return cost > max(0, self._disk.flush_room()) // _TOMBSTONE_SHARE
+
+    def _deletion_cost(self) -> int:
+        """
+        The bytes that all deletions have written for their keys, less those of the
+        deleted records, which a reclaim no longer needs space to rewrite.
+        """
+        return _KEY_COPIES * self._store.deleted_key_bytes - self._store.deleted_bytes
 
     def _fits(self, deleted: Iterable[KeyRange]) -> bool:
         """
@@ -248,7 +270,9 @@ def _written_by_deletion(usage: Usage, key_bytes: int) -> int:
     with this `usage`, whose keys are about `key_bytes` long.
     """
     keys, size = min(usage.keys, MAX_DELETED_KEYS), min(usage.size, MAX_DELETED_BYTES)
-    return size + _KEY_COPIES * min(keys * key_bytes, size) + keys * _DELETED_KEY_BYTES
+    # Twice, because the engine may rewrite the copies before they are all swept.
+    copies = 2 * _KEY_COPIES * min(keys * key_bytes, size)
+    return size + copies + keys * _DELETED_KEY_BYTES
 
 
 def _deleted_ranges(transaction: Transaction) -> Iterator[KeyRange]:

@@ -289,10 +289,15 @@ class ConcurrentChanges(SynchronousTestCase):
         cluster = self.begin(4, 4)
         leader = cluster.leader()
         one, two = self.others(cluster)
+
+        def remove(via: int, gone: int) -> Deferred[None]:
+            node = cluster.node(via)
+            return node.read_barrier().addCallback(lambda _: node.remove_member(gone))
+
         asked: list[Deferred[Any]] = [
-            cluster.node(one).remove_member(two),
+            remove(one, two),
             leader.transfer_leadership(one),
-            cluster.node(two).remove_member(leader.pump.node_id),
+            remove(two, leader.pump.node_id),
         ]
         outcomes = self.outcomes(cluster, *asked)
         del outcomes[1]

@@ -96,7 +96,7 @@ def test_a_store_that_format_5_has_left_full_recovers(is_compacted, monkeypatch)
     assert accepts_writes(cluster)
 
 
-@pytest.mark.parametrize("shape", [(1100, 1, 5000), (1100, 1000, 0)])
+@pytest.mark.parametrize("shape", [(1100, 1, 5000), (1100, 1000, 0), (1100, 300, 0)])
 def test_a_deletion_that_could_not_be_flushed_is_divided(shape, monkeypatch):
     monkeypatch.setattr(MemoryEngine, "compaction_bytes", 0)  # the files compress well
     cluster = small_cluster()
@@ -108,3 +108,26 @@ def test_a_deletion_that_could_not_be_flushed_is_divided(shape, monkeypatch):
     with pytest.raises(NoSpaceForHistory):
         cluster.result(node.write(Transaction(success=[DeleteKeys(ALL_KEYS)])))
     assert cluster.result(node.write(EndLease(1))).status is OutcomeStatus.UNFINISHED
+
+
+@pytest.mark.parametrize(
+    ("shape", "waits"), [((30, 1000, 0), True), ((30, 1, 1000), False)]
+)
+def test_deletions_wait_until_long_keys_are_reclaimed(shape, waits):
+    cluster = small_cluster()
+    node = cluster.leader()
+    for group in 1, 2:
+        fill(cluster, group, shape)
+    cluster.machines[1].disk.space = 2 * node.pump.settings.segment_bytes
+    node.store.engine.is_reclaiming = True
+    cluster.run(0.6)
+    cluster.result(node.write(EndLease(1)))
+    node.store.engine.flush()
+    cluster.run(0.6)
+    if waits:
+        with pytest.raises(NoSpace):
+            cluster.result(node.write(EndLease(2)))
+        node.store.engine.is_reclaiming = False
+        cluster.clock.pump([0.5] * 40)
+    assert node.is_full()
+    assert cluster.result(node.write(EndLease(2))).status is OutcomeStatus.DONE
