@@ -68,6 +68,10 @@ fraction 1 / `SWEEP_AHEAD`, so that the deletion catches up."""
 SWEEP_WAIT_SECONDS: Final = 30.0
 """The longest time for which watches delay the deletion of compacted history."""
 
+DELETION_WAIT_SECONDS: Final = 10.0
+"""The longest time for which deletions wait for the space of earlier ones.  A busy
+member may always be reclaiming some, and a lease must end nevertheless."""
+
 HISTORY_SLACK: Final = 10
 """History is compacted once it exceeds its limit by the fraction 1 / `HISTORY_SLACK`,
 so that not every write causes a compaction."""
@@ -119,6 +123,7 @@ class Compaction(PumpObserver):
     _garbage: Garbage = field(init=False)
     _age: HistoryAge = field(init=False)
     _last_reclaim_state: tuple[bool, int, int] = (False, 0, 0)
+    _deletions_wait_until: float = field(default=0.0, init=False)
     _free_time: FreeTime = field(init=False)
     _free_slices: int = field(default=0, init=False)  # since the last tick
     _is_waiting: bool = field(default=False, init=False)  # for watches, in this tick
@@ -331,7 +336,9 @@ class Compaction(PumpObserver):
             self._collect_garbage()
             self._run_scheduled_reclaim()
             self._limit_history()
-        if not self._is_space_returning():
+        now = self.pump.clock.seconds()
+        if now >= self._deletions_wait_until or not self._is_space_returning():
+            self._deletions_wait_until = now + DELETION_WAIT_SECONDS
             self.pump.gate.note_reclaimed()
         self._log_read_failure()
 

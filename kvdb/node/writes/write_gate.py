@@ -122,6 +122,14 @@ class WriteGate:
                     " so many deleted keys to the history",
                     "Delete fewer keys at a time, or free some space.",
                 )
+            # Several parts of a lease may be in flight when the disk becomes full, and
+            # the reserve is too small for them.
+            if self._is_later_part(command) and self._has_many_tombstones():
+                raise NoSpace(
+                    f"no space on the disk for {self._store.engines.directory} until"
+                    " that of deleted keys is reclaimed",
+                    "Retry.",
+                )
             return
         if not self._disk.has_reserve():
             raise NoSpace(str(full), "Free some space, or ask another member.")
@@ -148,10 +156,20 @@ class WriteGate:
         """
         is_full = self._disk.full or self.others_full
         # The size of a lease's keys is unknown, so all keys stand in for them.
-        is_short = is_full or (self.is_tight and not self._fits([ALL_KEYS]))
+        is_short = is_full or (
+            self.is_tight
+            and (self._is_later_part(command) or not self._fits([ALL_KEYS]))
+        )
         if is_short and self._store.known_version >= LARGE_CHANGES:
             return evolve(command, is_short_of_space=True)
         return command
+
+    def _is_later_part(self, command: Command) -> bool:
+        """Whether `command` ends a lease that has already lost some of its keys."""
+        if not isinstance(command, EndLease):
+            return False
+        lease = self._store.leases.by_id.get(command.lease_id)
+        return lease is not None and lease.is_ending
 
     def note_reclaimed(self) -> None:
         """Record that no more space is about to come back from earlier deletions."""

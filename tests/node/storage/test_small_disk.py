@@ -108,6 +108,10 @@ def test_a_deletion_that_could_not_be_flushed_is_divided(shape, monkeypatch):
     with pytest.raises(NoSpaceForHistory):
         cluster.result(node.write(Transaction(success=[DeleteKeys(ALL_KEYS)])))
     assert cluster.result(node.write(EndLease(1))).status is OutcomeStatus.UNFINISHED
+    if not shape[2]:  # without values, the next part waits for the space of the first
+        with pytest.raises(NoSpace):
+            node.pump.gate.check(EndLease(1))
+    cluster.until(lambda: not node.store.leases.by_id, 60)
 
 
 @pytest.mark.parametrize(
@@ -127,7 +131,6 @@ def test_deletions_wait_until_long_keys_are_reclaimed(shape, waits):
     if waits:
         with pytest.raises(NoSpace):
             cluster.result(node.write(EndLease(2)))
-        node.store.engine.is_reclaiming = False
-        cluster.clock.pump([0.5] * 40)
+        cluster.clock.pump([0.5] * 22)  # the wait ends even if the reclaim does not
     assert node.is_full()
     assert cluster.result(node.write(EndLease(2))).status is OutcomeStatus.DONE
