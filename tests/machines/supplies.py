@@ -67,7 +67,7 @@ class Supplies:
 
     def prepare_root(self):
         """Make what a stock machine needs to boot, unless it exists."""
-        _make_once(self.root, self._bootstrap)
+        make_once(self.root, self._bootstrap)
         self.files.mkdir(exist_ok=True)
 
     def prepare_software(self):
@@ -77,13 +77,13 @@ class Supplies:
             ("git", SUITE, ["git"]),
             ("next-python", NEXT_SUITE, ["python3", "python3-venv"]),
         ):
-            _make_once(self.files / name, partial(self._download_packages, *wanted))
-        _make_once(self.files / "checkout", partial(_check_out, CHECKOUT))
-        _make_once(self.files / "released", _build_release)
+            make_once(self.files / name, partial(self._download_packages, *wanted))
+        make_once(self.files / "checkout", partial(check_out, CHECKOUT))
+        make_once(self.files / "released", _build_release)
         self._download_wheels()
-        _make_once(self.released, self._install_release)
+        make_once(self.released, self._install_release)
         shutil.rmtree(self.files / "current", ignore_errors=True)
-        _make_once(self.files / "current", _build_working_tree)
+        make_once(self.files / "current", _build_working_tree)
 
     def _bootstrap(self, root):
         run("debootstrap", "--variant=minbase", f"--include={PACKAGES}", SUITE, root)
@@ -128,23 +128,8 @@ class Supplies:
             run("git", "show", f"{CHECKOUT}:pyproject.toml", cwd=ROOT),
             (ROOT / "pyproject.toml").read_text(),
         )
-        wheels = self.files / "wheels"
         for text, python in product(projects, (SUITE_PYTHON, NEXT_PYTHON)):
-            project = tomllib.loads(text)
-            extras = project["project"]["optional-dependencies"]
-            needed = [
-                *project["project"]["dependencies"],
-                *project["build-system"]["requires"],
-                *extras.get("age", ()),
-                *extras.get("s3", ()),
-            ]
-            stamp = wheels / hashlib.sha256(f"{python} {needed}".encode()).hexdigest()
-            if not stamp.exists():
-                run(
-                    *(sys.executable, "-m", "pip", "download", "--dest", wheels),
-                    *("--only-binary=:all:", "--python-version", python, *needed),
-                )
-                stamp.touch()
+            download_wheels(text, python, self.files / "wheels")
 
     def _install_release(self, layer):
         with TemporaryDirectory(dir=layer.parent) as name:
@@ -164,7 +149,26 @@ class Supplies:
             )
 
 
-def _make_once(target, make):
+def download_wheels(pyproject, python, wheels):
+    """Download what the text `pyproject` requires, unless `wheels` already has it."""
+    project = tomllib.loads(pyproject)
+    extras = project["project"]["optional-dependencies"]
+    needed = [
+        *project["project"]["dependencies"],
+        *project["build-system"]["requires"],
+        *extras.get("age", ()),
+        *extras.get("s3", ()),
+    ]
+    stamp = wheels / hashlib.sha256(f"{python} {needed}".encode()).hexdigest()
+    if not stamp.exists():
+        run(
+            *(sys.executable, "-m", "pip", "download", "--dest", wheels),
+            *("--only-binary=:all:", "--python-version", python, *needed),
+        )
+        stamp.touch()
+
+
+def make_once(target, make):
     """Let `make` fill a directory, which becomes `target` only when it is complete."""
     if target.exists():
         return
@@ -178,17 +182,17 @@ def _make_once(target, make):
     part.rename(target)
 
 
-def _check_out(commit, target):
-    """Write what a wheel of `commit` is built from."""
+def check_out(commit, target, more=()):
+    """Write what a wheel of `commit` is built from, and its files named in `more`."""
     with NamedTemporaryFile() as archive:
-        names = (*_SOURCE_DIRECTORIES, *_SOURCE_FILES)
+        names = (*_SOURCE_DIRECTORIES, *_SOURCE_FILES, *more)
         run("git", "archive", "--output", archive.name, commit, *names, cwd=ROOT)
         run("tar", "-xf", archive.name, cwd=target)
 
 
 def _build_release(target):
     with TemporaryDirectory() as tree:
-        _check_out(RELEASE, tree)
+        check_out(RELEASE, tree)
         _build_wheel(tree, target)
 
 
