@@ -171,6 +171,9 @@ class ReadOnlyFileSystem:
     def remove(self, path: str) -> None:
         """Ignore the request, and leave the file in place."""
 
+    def remove_tree(self, path: str) -> None:
+        """Ignore the request, and leave the directory in place."""
+
     def sync_directory(self, path: str) -> None:
         """Do nothing, because a read-only file system has no changes to sync."""
 

@@ -376,11 +376,8 @@ class SimulatedFileSystem:
 
     def list(self, path: str) -> list[str]:
         prefix = path + "/"
-        return sorted(
-            name[len(prefix) :]
-            for name in self._files
-            if name.startswith(prefix) and "/" not in name[len(prefix) :]
-        )
+        below = (name[len(prefix) :] for name in self._files if name.startswith(prefix))
+        return sorted({name.partition("/")[0] for name in below})
 
     def exists(self, path: str) -> bool:
         return path in self._files or path in self._directories
@@ -411,6 +408,14 @@ class SimulatedFileSystem:
             files.pop(path, None)
 
         self._rename(change)
+
+    def remove_tree(self, path: str) -> None:
+        prefix = path + "/"
+        for name in [one for one in self._files if one.startswith(prefix)]:
+            self.remove(name)
+        self._directories = {
+            one for one in self._directories if not f"{one}/".startswith(prefix)
+        }
 
     def sync_directory(self, path: str) -> None:
         self.operate()

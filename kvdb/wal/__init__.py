@@ -13,4 +13,5 @@ Begin with `log`, and then read `journal`.
     unsynced                 detects a power failure that may have lost writes
     moves                    peer URLs that were changed while the cluster was stopped
     data_directory           recognizes directories in which no member may start
+    aside                    moves a stopped member's data aside
 """

@@ -1,6 +1,6 @@
 """
-Recognizes directories that have no log, but in which no new member may start: an
-unfinished restore, or the data of etcd.
+Recognizes directories in which no member may start: an unfinished restore, data that
+is partly moved aside, or the data of etcd.
 
 A member that started there would serve an empty store in place of the expected data.
 """
@@ -10,6 +10,8 @@ from __future__ import annotations
 import os
 import shlex
 from typing import Final, Protocol
+
+from kvdb.wal.aside import is_data, is_split
 
 UNFINISHED: Final = ".unfinished"
 """
@@ -45,11 +47,11 @@ class RealDirectories:
 def has_log(filesystem: DirectoryReader, directory: str) -> bool:
     """
     Whether the data directory `directory` has a Raft log.  An empty `log` subdirectory,
-    which a refused start can leave, does not count.
+    which a refused start can leave, does not count, nor does an empty volume.
     """
     log = f"{directory}/log"
     try:
-        return filesystem.exists(log) and bool(filesystem.list(log))
+        return filesystem.exists(log) and any(map(is_data, filesystem.list(log)))
     except NotADirectoryError:
         return False
 
@@ -62,6 +64,12 @@ def why_unusable(filesystem: DirectoryReader, directory: str) -> str | None:
     @return: None if the directory can be used.
     @raise OSError: the log in the directory cannot be accessed.
     """
+    if is_split(filesystem, directory):
+        return (
+            f"the data in {directory} is partly moved aside: repeat what was"
+            " interrupted, which is kvdbctl apply, kvdbctl install or a start with"
+            " --rejoin"
+        )
     if has_log(filesystem, directory):
         return None
     if filesystem.exists(f"{directory}/{UNFINISHED}"):

@@ -24,6 +24,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -180,6 +181,9 @@ class FileSystem(Protocol):
 
     def remove(self, path: str) -> None:
         """Remove a file."""
+
+    def remove_tree(self, path: str) -> None:
+        """Remove a directory with all that it contains."""
 
     def sync_directory(self, path: str) -> None:
         """Make the names in a directory durable before returning."""
@@ -405,6 +409,9 @@ class RealFileSystem:
 
     def remove(self, path: str) -> None:
         os.unlink(path)
+
+    def remove_tree(self, path: str) -> None:
+        shutil.rmtree(path)
 
     def sync_directory(self, path: str) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

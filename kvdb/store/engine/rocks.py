@@ -68,6 +68,7 @@ from kvdb.store.engine.compactions import (
 )
 from kvdb.store.engine.scratch import SCRATCH_NAME, DiskScratchFile
 from kvdb.store.engine.writeback import Writeback
+from kvdb.wal.aside import is_data
 from kvdb.wal.filesystem import DiskFull, FileSystem, replace_file
 from kvdb.wal.instance import INSTANCE_FILE as INSTANCE
 
@@ -695,7 +696,7 @@ class RocksEngines:
             if other in (f"{_CURRENT}.new", f"{INSTANCE}.new", SCRATCH_NAME):
                 # left by a crash, like the engines below
                 self.filesystem.remove(f"{self.directory}/{other}")
-            elif other not in (name, _CURRENT, INSTANCE):
+            elif other not in (name, _CURRENT, INSTANCE) and is_data(other):
                 shutil.rmtree(f"{self.directory}/{other}", ignore_errors=True)
         path = f"{self.directory}/{name}"
         files = self.filesystem.list(path)
