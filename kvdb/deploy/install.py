@@ -58,6 +58,7 @@ from kvdb.deploy.templates import (
     UNIT_FILES,
 )
 from kvdb.deploy.unit_edits import settings_of, with_edits, with_stamp
+from kvdb.wal.aside import PARTS, has_data, retire
 
 SERVICE_USER: Final = "kvdb"
 UNIT_DIRECTORY: Final = "/etc/systemd/system"
@@ -314,7 +315,7 @@ class Installer:
             )
         present = options.read_options(text, str(config))
         old, new = self._data_directory(present), self._data_directory(wanted)
-        if _has_files(old) and not _has_files(new):
+        if has_data(old) and not has_data(new):
             raise DeployError(
                 f"data-dir changes, but the member's data is in {old}: stop the member,"
                 f" move that directory to {new}, and repeat this command"
@@ -437,7 +438,7 @@ class Installer:
                 " moves its data aside"
             )
         data = self._data_directory()
-        if _has_files(data) and not keep_data:
+        if has_data(data) and not keep_data:
             raise DeployError(
                 f"{data} already has data: add --replace to move it aside, or"
                 " --keep-data if it is this member's, as after a restore"
@@ -531,11 +532,15 @@ class Installer:
                 directory.mkdir()
                 # Whatever root's umask is, the service must be able to enter parents.
                 directory.chmod(0o700 if directory == path else 0o755)
-            # An empty data directory may be the root of a new volume.
-            if missing or (path == data and not _has_files(path)):
-                os.chown(path, *owner)
             if missing:
+                os.chown(path, *owner)
                 self._report(f"Created {path} for the member.")
+        # Each of these may be the root of a new volume.  The service's user could make
+        # a link to any directory, so only the operator's own path is followed.
+        is_chosen = not data.is_relative_to(self._on_disk(STATE_DIRECTORY))
+        for path in (data, *map(data.joinpath, PARTS)):
+            if path.is_dir() and not has_data(path):
+                os.chown(path, *owner, follow_symlinks=is_chosen and path == data)
         if "audit-log" in wanted:
             name = templates.service_path("audit-log", wanted["audit-log"])
             log = self._on_disk(name)
@@ -544,18 +549,11 @@ class Installer:
                 write_file(log, "", PRIVATE_MODE, owner)
 
     def _retire_member(self) -> None:
-        """Stop the installed member, and move its data directory aside."""
+        """Stop the installed member, and move its data aside."""
         if (self._on_disk(UNIT_DIRECTORY) / MEMBER_UNIT).exists():
             self._system.run("systemctl", "stop", MEMBER_UNIT)
-        data = self._data_directory()
-        if _has_files(data):
-            if data.is_symlink() or data.is_mount():
-                raise DeployError(
-                    f"{data} is a link or a mount point: move its contents elsewhere,"
-                    " and repeat this command"
-                )
-            aside = move_aside(data, self._now)
-            self._report(f"Moved the previous member's data to {aside}.")
+        if copies := retire(self._data_directory(), f"{self._now:%Y%m%d}"):
+            self._report(f"Moved the previous member's data to {' and '.join(copies)}.")
 
     def _write(
         self, texts: dict[Path, str], owner: tuple[int, int], keep_previous: bool
@@ -627,13 +625,6 @@ def _read_saved(path: Path) -> dict[str, str]:
         return dict(json.loads(read_text(path)))
     except (ValueError, TypeError):
         raise DeployError(f"{path} is damaged: remove it") from None
-
-
-def _has_files(directory: Path) -> bool:
-    """Whether `directory` exists, and is more than the root of an empty volume."""
-    return directory.is_dir() and any(
-        one.name != "lost+found" for one in directory.iterdir()
-    )
 
 
 def _differs(path: Path, text: str) -> bool:

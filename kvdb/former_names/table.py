@@ -414,6 +414,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "kvdb.offline.backup_store": {
         "open_backup": "kvdb.former_adapters.stored_sources:open_backup"
     },
+    "kvdb.offline.directory": {"VOLUME_NAMES": "kvdb.wal.aside:VOLUME_NAMES"},
     "kvdb.offline.etcd_files": {"open_source": "kvdb.offline.sources:open_source"},
     "kvdb.interfaces": {
         "Audience": "kvdb.database:BatchListener",

@@ -30,6 +30,7 @@ from twisted.python.failure import Failure
 
 from kvdb.backup.member_notes import NoteFiles
 from kvdb.common.scratch_directory import scratch_directory
+from kvdb.former_names import keep_former_names
 from kvdb.node.storage.replica import open_replica
 from kvdb.offline.committed import Overlay
 from kvdb.offline.files import (
@@ -47,13 +48,11 @@ from kvdb.store.engine.base import (
 )
 from kvdb.store.engine.rocks import RocksEngines, RocksReader, current_engine
 from kvdb.store.store import Store
+from kvdb.wal.aside import is_data
 from kvdb.wal.data_directory import UNFINISHED, etcd_refusal, has_log, why_unusable
 from kvdb.wal.filesystem import DirectoryInUse, FileSystem, hold_lock
 from kvdb.wal.instance import InstanceFile
 from kvdb.wal.log import WalIdentity, WriteAheadLog
-
-VOLUME_NAMES: Final = frozenset({"lost+found", ".snapshot", ".zfs"})
-"""The names that file systems keep in the root of an otherwise empty volume."""
 
 OWN_NAMES: Final = frozenset({"log", "store"})
 """The names of the subdirectories of a data directory."""
@@ -63,6 +62,8 @@ RESTORE_BUFFER_BYTES: Final = 32 << 20
 
 Progress = Callable[[int], None]
 """A progress callback, called with the total number of bytes read so far."""
+
+keep_former_names(__name__)
 
 
 class UnusableDirectory(Exception):
@@ -333,14 +334,21 @@ def _not_empty(directory: str) -> UnusableDirectory:
 
 def _check_empty(filesystem: FileSystem, directory: str) -> None:
     """
-    Check that `directory` holds only what an empty volume has, or what a killed restore
-    or recovery has left.
+    Check that `directory` holds only what an empty volume has, data that was moved
+    aside, or what a killed restore or recovery has left.
 
     @raise UnusableDirectory: the directory holds anything else.
     """
-    names = set(os.listdir(directory)) - VOLUME_NAMES - {UNFINISHED}
-    if os.path.isdir(f"{directory}/log") and not has_log(filesystem, directory):
-        names.discard("log")
+    names = set(filter(is_data, os.listdir(directory))) - {UNFINISHED}
+    for name in sorted(OWN_NAMES & names):
+        path = f"{directory}/{name}"
+        if os.path.ismount(path):
+            raise UnusableDirectory(
+                f"{path} is a mount point: name a new directory, and then move the"
+                " files of its log and its store to their places"
+            )
+        if os.path.isdir(path) and not os.listdir(path):
+            names.discard(name)
     if _is_half_moved(directory):
         names.discard("store")
     if why := etcd_refusal(filesystem, directory):

@@ -141,6 +141,22 @@ def retire(directory: Path, date: str) -> list[str]:
     return copies
 
 
+def move_in(directory: Path, date: str, sources: dict[str, Path]) -> None:
+    """
+    Fill a data directory that `retire` has emptied.
+
+    @param date: today, as YYYYMMDD.
+    @param sources: for each of `PARTS`, a directory on its volume with its new entries.
+    @raise OSError: a step has failed; calling this again continues the move, while
+        `retire` gives it up.
+    """
+    files, path = _LocalFiles(), str(directory)
+    label = _mark(files, path, f"old-{date}", may_leave=True)
+    for part, source in sources.items():
+        _rename_all(files, str(source), files.list(str(source)), [f"{path}/{part}"])
+    _unmark(files, path, label)
+
+
 def _move(
     files: Mover, directory: str, kind: str, others: list[str], may_leave: bool
 ) -> list[str]:
@@ -150,25 +166,12 @@ def _move(
     @param kind: the label without its number.
     @param may_leave: whether the copy may be beside the data directory.
     """
-
-    def copies_with(label: str) -> list[str]:
-        inside = [f"{place}/data.{label}" for place in _places(directory)]
-        return [f"{directory}.{label}", *inside] if may_leave else inside
-
-    def existing(label: str) -> list[str]:
-        paths = map(os.path.split, copies_with(label))
-        return [os.path.join(a, name) for a, name in paths if name in _names(files, a)]
-
     entries = ({"": others} if others else {}) | _part_entries(files, directory)
-    label = _unfinished_label(files, directory)
-    if not label:
-        if not entries:
-            return []
-        labels = (f"{kind}-{number}" for number in itertools.count(1))
-        label = next(one for one in labels if not existing(one))
-        files.open(f"{directory}/{_MARK}{label}").close()
-    files.sync_directory(directory)
-    shared = copies_with(label)[: -len(PARTS)]
+    if not entries and not is_split(files, directory):
+        return []
+    label = _mark(files, directory, kind, may_leave)
+    copies = _possible_copies(directory, label, may_leave)
+    shared = copies[: -len(PARTS)]
     for part, names in entries.items():
         if part:
             source = f"{directory}/{part}"
@@ -176,15 +179,45 @@ def _move(
         else:
             source, targets = directory, shared
         _rename_all(files, source, names, targets)
-    for copy in existing(label):
+    for copy in _existing(files, copies):
         _remove_if_empty(files, copy)
+    _unmark(files, directory, label)
+    return _existing(files, copies)
+
+
+def _mark(files: Mover, directory: str, kind: str, may_leave: bool) -> str:
+    """Mark a data directory as split unless it is, and return the move's label."""
+    label = _unfinished_label(files, directory)
+    if not label:
+        for number in itertools.count(1):
+            label = f"{kind}-{number}"
+            if not _existing(files, _possible_copies(directory, label, may_leave)):
+                break
+        files.open(f"{directory}/{_MARK}{label}").close()
+    files.sync_directory(directory)
+    return label
+
+
+def _unmark(files: Mover, directory: str, label: str) -> None:
     # A process that was killed may have renamed entries without syncing them.
     for place in _places(directory):
         if place == directory or os.path.basename(place) in files.list(directory):
             files.sync_directory(place)
     files.remove(f"{directory}/{_MARK}{label}")
     files.sync_directory(directory)
-    return existing(label)
+
+
+def _possible_copies(directory: str, label: str, may_leave: bool) -> list[str]:
+    inside = [f"{place}/data.{label}" for place in _places(directory)]
+    return [f"{directory}.{label}", *inside] if may_leave else inside
+
+
+def _existing(files: Lister, paths: list[str]) -> list[str]:
+    return [
+        path
+        for path in paths
+        if os.path.basename(path) in _names(files, os.path.dirname(path))
+    ]
 
 
 def _rename_all(

@@ -156,7 +156,7 @@ def test_the_files_of_a_member_that_was_set_up_by_hand_stay(system, source):
 
 def test_data_of_unknown_origin_is_used_only_on_request(system, source):
     data = system.root / "var/lib/kvdb/data"
-    (data / "log").mkdir(parents=True)
+    (data / "log/entries").mkdir(parents=True)
     with pytest.raises(DeployError, match=r"--replace.*--keep-data"):
         system.install(source)
     assert not (system.root / "etc/kvdb").exists()
@@ -204,7 +204,7 @@ def test_a_moved_member_keeps_its_data_and_its_options(admin, system, source, ur
     system.install(source)
     config = system.root / "etc/kvdb/kvdb.toml"
     config.write_text(config.read_text() + "history = 7\n")
-    (system.root / "var/lib/kvdb/data/log").mkdir(parents=True)
+    (system.root / "var/lib/kvdb/data/log/entries").mkdir(parents=True)
     first, *others = admin.record.founders
     moved = admin.move_machine(first, url, others)
     system.install(admin.machine_path(moved), keep_data=True)
@@ -278,7 +278,7 @@ def test_the_unit_may_write_where_the_options_say(admin, system, source):
 
 def test_an_update_loses_neither_data_nor_an_edited_option(admin, system, source):
     system.install(source)
-    (system.root / "var/lib/kvdb/data/log").mkdir(parents=True)
+    (system.root / "var/lib/kvdb/data/log/entries").mkdir(parents=True)
     admin.change(evolve(admin.record, options={"data-dir": "/mnt/kvdb"}))
     admin.refresh()
     with pytest.raises(DeployError, match="move that directory"):

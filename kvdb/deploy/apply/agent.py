@@ -6,7 +6,7 @@ It reads one request in JSON from each line of its input, and calls that method 
 
 Rules:
 
-* This module imports only the standard library.
+* This module imports only the standard library and `aside`, which is sent with it.
 * A request runs to its end even if the session breaks, and the next session waits.
 * Keys are written only to a temporary directory of root's, for one request.
 * Each build of a release has its own directory, which never changes once complete.
@@ -41,6 +41,8 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
+
+from kvdb.wal import aside
 
 RESPONSE_MARK: Final = "kvdb-response "
 """Begins each response, which sets it apart from what ssh, sudo and shells print."""
@@ -80,7 +82,9 @@ ADD_USER_COMMAND: Final = (
 )
 """Creates the service's user as `install` does, for data that precedes the member."""
 
-_WORKSPACE_NAME: Final = ".kvdb-incoming"
+_SWITCH_BEGUN: Final = "switch-begun"
+_OLD_DATA_MOVED: Final = "old-data-moved"
+"""The files in the workspace from which an interrupted switch of the data goes on."""
 
 _OWN_FILES: Final = (
     *("kvdb.toml", "ca.crt", "member.crt", "member.key", "client.crt", "client.key"),
@@ -113,6 +117,7 @@ class Agent:
         self._links = root / LINK_DIRECTORY.lstrip("/")
         self._member: socket.socket | None = None
         self._workspace: Path | None = None
+        self._staged: dict[str, Path] = {}  # the workspace's branches, by part
 
     def survey(self, directory: str, data: str) -> dict[str, Any]:
         """
@@ -134,6 +139,7 @@ class Agent:
             },
             "variables": sorted(self._environment()),
             "has_data": any(map(self._has_data, places)),
+            "is_switching": (self._workspace_of(data) / _SWITCH_BEGUN).exists(),
             "is_running": self.is_running(),
             "builds": [one.parent.name for one in self._releases.glob("*/complete")],
             "build": self._used_build(),
@@ -336,16 +342,23 @@ class Agent:
         Return an empty directory on the file system of the data directory `data`.  It
         may come to hold a decrypted store, so it ends with the session.
         """
-        self._workspace = _beside(self._data_path(data)) / _WORKSPACE_NAME
-        shutil.rmtree(self._workspace, ignore_errors=True)
-        self._workspace.mkdir(0o700, parents=True)
+        workspace = Path(self.open_workspace(data))
+        self._delete_workspace(workspace)
+        workspace.mkdir(0o700, parents=True)
+        return str(workspace)
+
+    def open_workspace(self, data: str) -> str:
+        """Return the workspace for `data` as an earlier session has left it."""
+        path = self._data_path(data)
+        self._workspace = self._workspace_of(data)
+        self._staged = {n: path / n / aside.WORKSPACE_NAME / n for n in aside.PARTS}
         return str(self._workspace)
 
     def discard(self) -> None:
-        """Delete the workspace, if there is one."""
-        if self._workspace is not None:
-            shutil.rmtree(self._workspace, ignore_errors=True)
-            self._workspace = None
+        """Delete the workspace, unless an unfinished switch still needs it."""
+        workspace, self._workspace = self._workspace, None
+        if workspace is not None and not (workspace / _SWITCH_BEGUN).exists():
+            self._delete_workspace(workspace)
 
     def receive(self, name: str, data: str) -> None:
         """Append bytes, given in base64, to a file in the workspace."""
@@ -391,6 +404,25 @@ class Agent:
             "error": error if status else "",
         }
 
+    def stage(self) -> None:
+        """
+        Bring the workspace's log and store to the volumes of the present ones, so that
+        a lack of space shows while the member still runs.
+        """
+        if self._workspace is None:
+            raise Failure("there is no workspace")
+        for part, staged in self._staged.items():
+            new, volume = self._workspace / "data" / part, staged.parents[1]
+            if new.exists() and volume.is_dir():
+                try:
+                    # It stays root's, so that a member that starts cannot delete it.
+                    staged.parent.mkdir(0o700)
+                    shutil.move(new, staged)
+                except OSError as error:
+                    is_list = isinstance(error, shutil.Error)  # of each file's error
+                    why = error.args[0][0][2] if is_list else error
+                    raise Failure(f"{volume} cannot take new data: {why}") from None
+
     def stop(self) -> None:
         """Stop the member, so that not even a boot starts it before `install` does."""
         if self._unit.exists():
@@ -399,25 +431,16 @@ class Agent:
 
     def switch(self, data: str, uninstall: bool) -> str:
         """
-        Move the data directory aside, and put the workspace's `data` in its place.
+        Move the member's data aside, and put the workspace's `data` in its place.
 
         @param uninstall: whether to move the member's configuration aside too.
         @return: where the old data is now; empty if there was none.
         """
-        path = self._data_path(data)
-        new = None if self._workspace is None else self._workspace / "data"
-        if new is not None and new.exists():
-            try:
-                pwd.getpwnam("kvdb")
-            except KeyError:
-                self._run(*ADD_USER_COMMAND)
-            self._run("chown", "--recursive", "kvdb:kvdb", str(new))
-        aside = _unused(_beside(path) / path.name) if _data_files(path) else None
-        if aside is not None:
-            _move_data(path, aside)
-        if new is not None and new.exists():
-            _move_data(new, path)
-            path.chmod(0o700)
+        path, workspace = self._data_path(data), self._workspace
+        if workspace is not None and (workspace / "data").exists():
+            copies = self._exchange(path, workspace)
+        else:
+            copies = aside.retire(path, _today())
         self.discard()
         if uninstall and any((self._etc / one).exists() for one in _OWN_FILES):
             kept = _unused(self._etc / "member")
@@ -426,12 +449,12 @@ class Agent:
             for file in filter(Path.exists, paths):
                 shutil.move(file, kept)
         self._run("sync")
-        return str(aside or "")
+        return " and ".join(copies)
 
     def write_beside_log(self, data: str, name: str, text: str) -> None:
         """Write a file for the member, if the data directory `data` has a log yet."""
         log = self._data_path(data) / "log"
-        if not log.is_dir():
+        if not aside.has_data(log):
             return
         owner = log.stat()
         # The service's user owns the directory, and could put a link at a fixed name.
@@ -456,6 +479,42 @@ class Agent:
         self._member.sendall(base64.b64decode(data))
         return encoded(self._member.recv(MAX_MEMBER_RESPONSE_BYTES))
 
+    def _exchange(self, path: Path, workspace: Path) -> list[str]:
+        """Give the data directory `path` the new data; return where the old is now."""
+        try:
+            pwd.getpwnam("kvdb")
+        except KeyError:
+            self._run(*ADD_USER_COMMAND)
+        directories = [path, *map(path.joinpath, aside.PARTS)]
+        for directory in directories:
+            directory.mkdir(0o700, exist_ok=True)
+        path.chmod(0o700)
+        self.stage()
+        self._run("chown", "kvdb:kvdb", *map(str, directories))
+        self._run("chown", "--recursive", "kvdb:kvdb", *map(str, self._staged.values()))
+        self._run("sync")
+        copies = []
+        if not (workspace / _OLD_DATA_MOVED).exists():
+            self._note(workspace / _SWITCH_BEGUN)
+            copies = aside.retire(path, _today())
+            self._note(workspace / _OLD_DATA_MOVED)
+        aside.move_in(path, _today(), self._staged)
+        (workspace / _SWITCH_BEGUN).unlink()
+        self._run("sync", str(workspace))
+        return copies
+
+    def _note(self, path: Path) -> None:
+        path.touch()
+        self._run("sync", str(path.parent))
+
+    def _workspace_of(self, data: str) -> Path:
+        path = self._data_path(data)
+        return (path if path.is_mount() else path.parent) / aside.WORKSPACE_NAME
+
+    def _delete_workspace(self, workspace: Path) -> None:
+        for path in (workspace, *(one.parent for one in self._staged.values())):
+            shutil.rmtree(path, ignore_errors=True)
+
     def _data_directory(self) -> str:
         """Return the data directory in the installed configuration, if it names one."""
         with suppress(ValueError):
@@ -464,7 +523,7 @@ class Agent:
         return ""
 
     def _has_data(self, directory: str) -> bool:
-        return bool(_data_files(self._data_path(directory)))
+        return aside.has_data(self._data_path(directory))
 
     def _data_path(self, directory: str) -> Path:
         return (
@@ -617,37 +676,13 @@ def _objects(text: str) -> list[dict[str, Any]]:
     return found
 
 
-def _beside(data: Path) -> Path:
-    """Return where data can be moved from the data directory without being copied."""
-    return data if data.is_mount() else data.parent
-
-
-def _data_files(data: Path) -> list[Path]:
-    """Return the entries of a data directory that belong to its member."""
-    others = ("lost+found", _WORKSPACE_NAME, f"{data.name}.old-")
-    entries = data.iterdir() if data.is_dir() else ()
-    return [one for one in entries if not one.name.startswith(others)]
-
-
-def _move_data(source: Path, target: Path) -> None:
-    """Move a member's data, in one step unless a mount point prevents that."""
-    if (
-        source.is_mount()
-        or (target.is_dir() and any(target.iterdir()))
-        or target.is_mount()
-    ):
-        owner = source.stat()
-        target.mkdir(0o700, exist_ok=True)
-        os.chown(target, owner.st_uid, owner.st_gid)
-        for one in _data_files(source):
-            one.rename(target / one.name)
-    else:
-        source.replace(target)
+def _today() -> str:
+    return time.strftime("%Y%m%d", time.gmtime())
 
 
 def _unused(path: Path) -> Path:
     """Return a free name, with today's date, under which `path` can be set aside."""
-    stem = f"{path.name}.old-{time.strftime('%Y%m%d', time.gmtime())}"
+    stem = f"{path.name}.old-{_today()}"
     names = (path.with_name(f"{stem}-{number}") for number in itertools.count(1))
     return next(one for one in names if not os.path.lexists(one))
 

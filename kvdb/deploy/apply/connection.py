@@ -69,6 +69,14 @@ _SILENCE: Final = re.compile(
 """Matches what ssh prints about a machine that does not respond."""
 
 
+def agent_program() -> str:
+    """Return the text of the agent, with the one module of kvdb that it imports."""
+    module = (files("kvdb.wal") / "aside.py").read_text("utf-8")
+    inlined = f"aside = type(sys)('aside'); exec({module!r}, vars(aside))"
+    text = (files(__package__) / "agent.py").read_text("utf-8")
+    return text.replace("from kvdb.wal import aside", inlined)
+
+
 class NoContact(DeployError):
     """A machine does not respond to ssh, so it may be lost."""
 
@@ -109,7 +117,7 @@ class Connection:
         self._host = host
         self._password = password
         self._report = report
-        self._program = program or (files(__package__) / "agent.py").read_text("utf-8")
+        self._program = program or agent_program()
         self._process: subprocess.Popen[bytes] | None = None
         self._printed: deque[str] = deque(maxlen=MAX_QUOTED_LINES)
 

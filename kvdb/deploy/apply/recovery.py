@@ -136,6 +136,8 @@ class Recovery(Refounding):
         """Return the machine on which an interrupted run has recovered the data."""
         noted = self._noted()
         for target in self.targets:
+            if target.survey["is_switching"] and target.host == noted.get("host"):
+                return target
             found = target.host, logs[target.host].get("cluster_id")
             if found == (noted.get("host"), noted.get("cluster-id", "")):
                 return target
@@ -235,6 +237,9 @@ class Recovery(Refounding):
         admin = self._admin
         self._preparation.install_releases()
         founder = self._founder or self._recover()
+        if self._founder is not None and founder.survey["is_switching"]:
+            founder.remote.call("open_workspace", data=self._data(founder))
+            self._switch(founder, uninstall=founder.is_new)
         noted = self._noted()
         if not noted.get("recorded"):
             # The ids of the old cluster mean nothing in the new one.

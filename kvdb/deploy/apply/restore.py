@@ -186,6 +186,8 @@ class Restore(Refounding):
         progress: dict[str, object] = {"request": self._request}
         if self._backup.time_ms is not None:
             progress["time_ms"] = self._backup.time_ms
+        for target in self._founders:
+            target.remote.call("stage")
         self._stop("--restore", **progress)
         for target in self.targets:
             self._switch(target, uninstall=target.is_new or target.machine.replica)

@@ -25,6 +25,7 @@ from kvdb.store.codecs.command_codec import (
     decode_member_change,
     split_commands,
 )
+from kvdb.wal.aside import is_data
 from kvdb.wal.log import WriteAheadLog
 from kvdb.wal.moves import FORMER_URLS
 from kvdb.wal.moves import MOVES_FILE as MOVES
@@ -90,7 +91,7 @@ class LogCheck:
         only if `note_corrupt` is called later.
         """
         filesystem = ReadOnlyFileSystem()
-        for name in filesystem.list(self.directory):
+        for name in filter(is_data, filesystem.list(self.directory)):
             path = f"{self.directory}/{name}"
             if name.startswith("log-") and not name.endswith(".new"):
                 file = filesystem.open(path)

@@ -23,7 +23,7 @@ from tempfile import TemporaryDirectory
 
 from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.apply import agent
-from kvdb.deploy.apply.connection import Connection
+from kvdb.deploy.apply.connection import Connection, agent_program
 from kvdb.deploy.apply.rollout import Choices, Rollout
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Installer
@@ -108,6 +108,7 @@ class Machine(FakeSystem):
                 self.running = release, read_toml(self.etc / "kvdb.toml")
                 self.has_started = True
                 (self.data / "log").mkdir(parents=True, exist_ok=True)
+                (self.data / "log/lock").touch()
         if command[1] != "show":
             return ""
         return "the port is taken\n" if "--value" in command else self.shown
@@ -267,7 +268,7 @@ class Site:
 
     def connect(self, host):
         if host not in self._connections:
-            program = Path(agent.__file__).read_text().partition("\nif __name__")[0]
+            program = agent_program().partition("\nif __name__")[0]
             self._connections[host] = Connection(
                 host, lambda _, n: "p $w" if n else "typo", print, program + FORWARDING
             )

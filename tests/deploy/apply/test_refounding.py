@@ -40,6 +40,7 @@ class Machine(simulated.Machine):
     def store(self, state, data=None):
         path = Path(data or self.data, "log")
         path.mkdir(parents=True, exist_ok=True)
+        path.with_name("store").mkdir(exist_ok=True)
         (path / "state").write_text(json.dumps(state))
 
     def peers(self):
@@ -257,6 +258,25 @@ def test_a_recovery_is_interrupted_and_brings_back_what_responds(site):
         ]
     assert [one.endpoint for one in absent_lost(site.admin())] == record.endpoints[1:2]
     assert site.users == {"root", *needed_users(site.admin().record)}
+
+
+def test_a_recovery_finishes_the_switch_of_the_survivors_data(site, monkeypatch):
+    *lost, survivor = site.machines.values()
+    for one in lost:
+        one.reinstall()
+
+    def execute(*words, real=survivor.execute):
+        if survivor.state is None:
+            raise simulated.PowerCut("interrupted")
+        return real(*words)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(survivor, "execute", execute)
+        with pytest.raises(DeployError, match="interrupted"):
+            recover(site, *HOSTS[:2])
+    site.disconnect()
+    recover(site, *HOSTS[:2])
+    assert served(site, "keys") == [5] * 3
 
 
 def test_the_later_term_beats_the_longer_log(site):
