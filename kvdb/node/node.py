@@ -62,6 +62,7 @@ from kvdb.node.members.membership import Membership
 from kvdb.node.members.other_clusters import OtherClusters
 from kvdb.node.members.peer_starts import PeerStarts
 from kvdb.node.members.promotion import Promotions
+from kvdb.node.members.refused_members import RefusedMembers
 from kvdb.node.outbox import Outbox
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NodeSettings
@@ -170,6 +171,7 @@ class Node(PumpObserver):
     membership: Membership = field(init=False)
     admission: Admission = field(init=False)
     other_clusters: OtherClusters = field(init=False)
+    refused_members: RefusedMembers = field(init=False)
     snapshots: Snapshots = field(init=False)
     failover: Failover = field(init=False)
     watches: Watches = field(init=False)
@@ -301,6 +303,7 @@ class Node(PumpObserver):
         self.other_clusters = OtherClusters(
             self.pump, network.connected, self.listed, self.note_held_back
         )
+        self.refused_members = RefusedMembers(self.pump, network.connected)
         self.monitor = HealthMonitor(
             self.health,
             self.pump,
@@ -591,6 +594,7 @@ class Node(PumpObserver):
         warnings = chain(
             self.capabilities.warnings(),
             self.membership.warnings(),
+            self.refused_members.warnings(),
             self.other_clusters.warnings(),
             self._lost_members.warnings(),
             self.backup_progress.warnings(),
@@ -627,6 +631,7 @@ class Node(PumpObserver):
         if lost := self._lost_members.judge(hello.identity, self.identity):
             return lost
         refusal = self.admission.judge(hello)
+        self.refused_members.judged(hello.identity, refusal)
         if Condition.REFUSED in self.health.conditions:
             self.monitor.refresh()  # the refusal may have come from a stranger
         return refusal
@@ -661,6 +666,7 @@ class Node(PumpObserver):
         """Record the report in which the member `sender` describes its state."""
         if self.pump.running:
             self.reports.received(sender, report)
+            self.refused_members.reported(sender, report)
             self.priorities.received(sender, report)
             self.clocks.received(sender, report.time_ms)
 

@@ -380,6 +380,7 @@ def test_status_shows_alarms(shell: Shell) -> None:
     assert [row[5] for row in lines(out)[1:3]] == ["-", "-"], "the lag is unknown"
     assert "2.0 KiB" in out.decode()
     assert "there is no leader" in shell.error
+    assert "kvdbctl apply --recover" in shell.error
 
 
 def test_health_of_each_endpoint(shell: Shell) -> None:

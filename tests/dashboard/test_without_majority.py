@@ -23,6 +23,8 @@ def test_the_survivor_is_browsed_and_backed_up(tmp_path: Path, page: Any) -> Non
         second.kill()
         third.kill()
 
+        see(page.locator("body"), "run kvdbctl apply --recover")
+
         # A page that is open keeps the user's text.
         see(notice, "come from member 1 alone, and may lack the latest writes")
         see(page.locator("#live"), "Possibly stale")

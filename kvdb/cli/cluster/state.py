@@ -49,7 +49,10 @@ __all__ = [
     "update",
 ]
 
-NO_LEADER_LINE: Final = "there is no leader: start a majority of the voters"
+NO_LEADER_LINE: Final = (
+    "there is no leader: start a majority of the voters, or, if their data is lost for"
+    ' good, run "kvdbctl apply --recover"'
+)
 
 
 @click.group("leader", cls=Group)

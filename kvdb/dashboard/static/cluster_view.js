@@ -134,7 +134,8 @@ export function verdict(status, seen) {
   if (seen.reached < seen.quorum) {
     return ["bad", "No majority of voters can be reached",
       `${seen.reached} of ${plural(seen.voters, "voter")} can be reached from this member, and ${seen.quorum} are required.`
-      + " Writes and linearizable reads wait; no data is lost."];
+      + " Writes and linearizable reads wait. Start the missing members or repair the network."
+      + " If their data is lost for good, run kvdbctl apply --recover."];
   }
   if (seen.leader === null) {
     return ["bad", "No leader is known",
