@@ -50,6 +50,11 @@ def _contradict(first: Status, second: Status) -> bool:
         return False
     if first.term == second.term and first.leader != second.leader:
         return True
+    # Once all members were replaced, the fingerprint shares none with a new cluster's.
+    # A member that lags so far behind in one cluster does not list its leader.
+    ours, theirs = ({one.id for one in status.members} for status in (first, second))
+    if first.leader in ours and second.leader in theirs and ours.isdisjoint(theirs):
+        return True
     own_urls = {
         member.client_url
         for status in (first, second)

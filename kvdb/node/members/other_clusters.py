@@ -10,6 +10,8 @@ Rules:
 * A founder without data takes no part in its cluster's first election while a member of
   its list answers for another cluster, or may still do so.  It drops the messages of
   that election, which Raft always allows.
+* The same holds while one answers for a cluster with this id whose members have
+  changed.  The founder has then lost its data, and its options have outdated ids.
 * It does follow a leader, and votes for a candidate with data: that cluster exists
   already, and may need this member for its majority.
 * A member with data only warns.
@@ -54,6 +56,8 @@ class OtherClusters(PumpObserver):
     @ivar is_founding: whether this member is a founder that had no data at the last
         tick.  For speed, only then need messages pass through `screen`.
     @ivar _foreign: by member id, when its address last answered for another cluster.
+    @ivar _survivor: the peer URL that has last answered for a cluster with this one's
+        id and later members, and when; None if none has.
     @ivar _campaign_in: the ticks until this member makes up for an election whose
         messages it has dropped; 0 if it has dropped none.
     """
@@ -66,6 +70,7 @@ class OtherClusters(PumpObserver):
     _silent: set[int] = field(init=False)
     _waits_since: float = field(init=False)
     _foreign: dict[int, float] = field(init=False, factory=dict)
+    _survivor: tuple[str, float] | None = field(init=False, default=None)
     _campaign_in: int = field(init=False, default=0)
     _logged: Sequence[str] = field(init=False, default=())
 
@@ -90,6 +95,26 @@ class OtherClusters(PumpObserver):
                 self.note_held_back()
             # The wait for silent members begins anew, since they are not dialled now.
             self._foreign[node_id] = self._waits_since = self.pump.clock.seconds()
+        elif is_member and self._shows_later_members(refusal):
+            url = self.pump.store.members[node_id].url
+            self._survivor = url, self.pump.clock.seconds()
+
+    def _shows_later_members(self, refusal: Refusal) -> bool:
+        """Whether the sender of `refusal` knows of changes to the founding members."""
+        sender, store = refusal.sender, self.pump.store
+        return refusal.code is RefusalCode.REMOVED_MEMBER or (
+            refusal.code is RefusalCode.WRONG_TARGET
+            and sender is not None
+            and sender.cluster_id == store.cluster_id
+            and sender.node_id not in store.members
+        )
+
+    def _survivor_url(self) -> str | None:
+        """The peer URL that shows a founder that its cluster exists already, if any."""
+        if self._survivor is None or not self._has_no_data():
+            return None
+        url, when = self._survivor
+        return url if self.pump.clock.seconds() < when + ANSWER_SECONDS else None
 
     def _foreign_members(self) -> list[int]:
         """The sorted ids of the members at whose addresses another cluster answers."""
@@ -106,7 +131,8 @@ class OtherClusters(PumpObserver):
     def _must_wait(self) -> bool:
         self._silent.difference_update(self.connected())
         is_early = self.pump.clock.seconds() < self._waits_since + ANSWER_SECONDS
-        return bool(self._foreign_members() or (self._silent and is_early))
+        is_answered = self._foreign_members() or self._survivor_url()
+        return bool(is_answered or (self._silent and is_early))
 
     def screen(self, messages: Sequence[Message]) -> Sequence[Message]:
         """Return `messages` without those of a first election that has to wait."""
@@ -148,6 +174,15 @@ class OtherClusters(PumpObserver):
 
     def why_held_back(self) -> str | None:
         """Why this founder holds back, and the ways out; None if it does not."""
+        if url := self._survivor_url():
+            own = shell_word(self.pump.store.members[self.pump.node_id].url)
+            return (
+                f"{url} answers for a cluster whose members have changed since it was"
+                " founded, so this member, which has no data, does not found a second"
+                f" one.  If it has lost its data, run kvdbctl member replace {own}, or,"
+                " without a majority, kvdbctl apply --recover.  To start afresh, stop"
+                " that cluster, and delete its data directories with all their keys"
+            )
         foreign = self._foreign_members()
         if not (foreign and self._has_no_data()):
             return None

@@ -25,6 +25,13 @@ def test_an_endpoint_of_another_cluster_with_the_same_id_fails(command):
 
 ELSEWHERE = [Member(1, "http://peer:1", "leader", client_url="http://elsewhere:2")]
 
+REPLACED = {
+    "id": 4,
+    "term": 9,
+    "members": [Member(4, "http://peer:1", "leader")],
+    "fingerprint": fingerprint_of(7, {4: 44}),
+}
+
 
 @pytest.mark.parametrize(
     ("differences", "count"),
@@ -40,6 +47,9 @@ ELSEWHERE = [Member(1, "http://peer:1", "leader", client_url="http://elsewhere:2
         ({"fingerprint": "", "cluster_id": 16 * "1"}, 2),
         ({"fingerprint": "", "id": 2, "leader": 2}, 2),
         ({"fingerprint": "", "members": ELSEWHERE}, 2),
+        (REPLACED | {"leader": 4}, 2),
+        (REPLACED | {"leader": 1}, 1),
+        (REPLACED | {"leader": None}, 1),
     ],
 )
 def test_only_a_contradiction_separates_endpoints(differences, count):

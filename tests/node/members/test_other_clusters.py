@@ -1,5 +1,8 @@
 """Founders without data do not create a second cluster; members with data only warn."""
 
+import pytest
+from attrs import evolve
+
 from kvdb.health import Condition
 from kvdb.node.members.other_clusters import ANSWER_SECONDS
 from kvdb.peer.handshake import Refusal, RefusalCode
@@ -59,3 +62,21 @@ def test_a_late_founder_completes_the_majority_of_a_cluster_with_data():
     late = cluster.machines[5].start()
     run(cluster, 8, refused=(5,))
     assert late.is_ready()
+
+
+@pytest.mark.parametrize(
+    ("code", "sender_id", "holds_back"),
+    [
+        (RefusalCode.WRONG_TARGET, 4, True),
+        (RefusalCode.REMOVED_MEMBER, 1, True),
+        (RefusalCode.WRONG_TARGET, 3, False),  # only two founders' URLs are mixed up
+    ],
+)
+def test_emptied_members_hold_back_after_replacements(code, sender_id, holds_back):
+    cluster = without_member_1()
+    survivor = evolve(cluster.node(1).identity, node_id=sender_id)
+    for _ in range(2 * int(ANSWER_SECONDS)):
+        cluster.node(2).refused(1, Refusal(code, "no", survivor))
+        run(cluster, 1)
+    assert has_leader(cluster) != holds_back
+    assert ("apply --recover" in str(cluster.node(2).status().alarms)) == holds_back
