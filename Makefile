@@ -25,7 +25,7 @@ ONLY ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help env run stop start status test slow lowest trial lint types unit quick conformance sim mixed-python fuzz crashes chaos leases mutants \
-	soak etcd-judges machines bench docs reference screenshots release format clean
+	soak etcd-judges machines containers bench docs reference screenshots release format clean
 
 help:  ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 14
@@ -172,6 +172,9 @@ etcd-judges: $(ALL)  ## Run clients and tests of etcd against kvdb: make etcd-ju
 
 machines: $(ALL)  ## Install and maintain clusters under real systemd: make machines ONLY=renew.
 	@$(LONG_CHECK) "$(ONLY)" $(BIN)/python -m tests.machines $(ONLY)
+
+containers: $(ALL)  ## Build the image, and run Compose and the pods: make containers ONLY=compose.
+	@$(LONG_CHECK) "$(ONLY)" $(BIN)/python -m tests.containers $(ONLY)
 
 mutants: $(ALL)  ## Insert small bugs and check that the tests find each.
 	@$(LONG_CHECK) "$(ONLY)" $(BIN)/python -m tests.mutants --only "$(ONLY)"

@@ -75,6 +75,7 @@ CHECKS: Final = {
         "make etcd-judges", lambda only: not only and not os.environ.get("ON_ETCD")
     ),
     "machines": Check("make machines", lambda only: not only),
+    "containers": Check("make containers", lambda only: not only),
     # The README has no figure from the suite "slow".
     "bench": Check(
         'make bench BENCH="--preset performance"', _is_whole_preset, may_skip="slow: "

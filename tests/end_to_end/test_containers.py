@@ -1,6 +1,6 @@
 """
 The files for containers: accepted by linters and schemas, and their commands run as
-processes of this machine.  No image is built here.
+processes of this machine.  Only `make containers` builds the image.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from tests.support.processes import PATIENCE, ask, free_ports, until
 
 KUBERNETES = ROOT / "examples/kubernetes.yaml"
 PAGE = ROOT / "docs/guides/containers.md"
+RESTORE = ROOT / "examples/kubernetes-restore.yaml"
 IMAGE = re.sub(r"^#.*\n|\\\n", "", (ROOT / "Containerfile").read_text(), flags=re.M)
 """The instructions of the image, each on a line."""
 
@@ -197,9 +198,19 @@ def manifests(text: str) -> dict[str, Any]:
 
 
 def test_kubernetes_accepts_the_manifests() -> None:
-    for one in yaml.safe_load_all(KUBERNETES.read_text()):
+    for one in yaml.safe_load_all(
+        f"{KUBERNETES.read_text()}---\n{RESTORE.read_text()}"
+    ):
         for version in ("1.29", kubernetes_validate.latest_version()):
             kubernetes_validate.validate(one, version, strict=True)
+
+
+def test_a_restore_runs_with_the_image_and_the_user_of_the_members() -> None:
+    pod = manifests(KUBERNETES.read_text())["StatefulSet"]["spec"]["template"]["spec"]
+    restore = yaml.safe_load(RESTORE.read_text())["spec"]
+    assert restore["securityContext"] == pod["securityContext"]
+    for name in ("image", "securityContext"):
+        assert restore["containers"][0][name] == pod["containers"][0][name]
 
 
 def test_a_pod_outlasts_its_place_in_the_service() -> None:

@@ -85,6 +85,7 @@ def test_what_changes_the_fingerprint(tree, name, before, after, matters):
         ("soak", "60", True),
         ("soak", "30", False),
         ("machines", "renew", False),
+        ("containers", "compose", False),
         ("etcd-judges", "etcdctl", False),
         ("bench", "--output out --preset=performance", True),
         ("bench", "--preset performance --quick", False),
