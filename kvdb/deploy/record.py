@@ -108,6 +108,7 @@ class Machine:
     @ivar installation: a random text that is new for each member, so that `install` can
         tell renewed files from those of a member that replaces the installed one.
     @ivar joined_as: the id under which the member was added; 0 for a founding member.
+        A member that has rejoined has another id, so the peer URL identifies it.
     @ivar user: the user of its profile; empty for the one that machines share.
     @ivar replica: whether its member is a replica.  The cluster decides that while it
         has the member, and the record when a cluster is founded.

@@ -57,6 +57,9 @@ FIXED_OPTIONS: Final[dict[str, Any]] = {
 }
 """The options with which the members of every cluster from `init` begin."""
 
+REJOIN_OPTION: Final = "rejoin"
+"""The option with which a member that has lost its data is replaced by itself."""
+
 ENV_PATH: Final = "/etc/kvdb/kvdb.env"
 """The optional file from which the member's unit reads environment variables."""
 
@@ -72,10 +75,11 @@ _TEMPORARY_DIRECTORIES: Final = ("/tmp/", "/var/tmp/")
 def standard_options(record: Record, machine: Machine) -> dict[str, Any]:
     """Return the options of the member on `machine`, without the operator's own."""
     current = [one.peer_url for one in record.machines]
+    joins = bool(machine.joined_as) or _has_outlived_founding(record, machine)
     options = {
         "peer-url": machine.peer_url,
-        "cluster": current if machine.joined_as else record.founders,
-        "join": bool(machine.joined_as),
+        "cluster": current if joins else record.founders,
+        "join": joins,
         "port": record.port,
         "advertise-client-url": record.client_url(machine),
         "listen-host": record.listen_host,
@@ -84,6 +88,17 @@ def standard_options(record: Record, machine: Machine) -> dict[str, Any]:
         "backup-url": record.backup_url,
     }
     return {name: value for name, value in options.items() if value != ""}
+
+
+def _has_outlived_founding(record: Record, machine: Machine) -> bool:
+    """
+    Whether a founder must rejoin through voters that were added later.  With only the
+    founders' URLs, it might reach nobody, or found an empty cluster on its own.
+    """
+    return bool((record.options | machine.options).get(REJOIN_OPTION)) and any(
+        one.joined_as and not one.replica and one.peer_url not in record.founders
+        for one in record.machines
+    )
 
 
 def member_options(record: Record, machine: Machine) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.apply.connection import Remote
 from kvdb.deploy.install import Action
 from kvdb.deploy.record import Machine
+from kvdb.deploy.templates import REJOIN_OPTION
 from kvdb.deploy.versions import Version, parse_versions
 
 _INTENTIONS: Final = {
@@ -100,6 +101,14 @@ class Target:
     def is_new(self) -> bool:
         """Whether the recorded member was not installed when this run began."""
         return self.marker.get("installation") != self.machine.installation
+
+    @property
+    def rejoins(self) -> bool:
+        """Whether the installed member replaces itself if it has lost its data."""
+        try:
+            return tomllib.loads(self.survey["config"]).get(REJOIN_OPTION) is True
+        except ValueError:
+            return False
 
     @property
     def versions(self) -> list[Version]:

@@ -94,6 +94,11 @@ def choose_installation(
     @raise DeployError: the member has lost its data, or another one is in its way.
     """
     host, survey = target.host, target.survey
+    if target.rejoins and not target.is_new:
+        # The member and the leader settle its id, which the record need not know.
+        if member.get("started") and not survey["has_data"]:
+            target.details.append("it has lost its data, and rejoins with a new id")
+        return ""
     is_kept = survey["has_data"] and (choices.keep_data or not target.is_new)
     if member.get("started") and not is_kept:
         raise DeployError(

@@ -440,11 +440,32 @@ class Rollout:
     ) -> None:
         """Let the new release check the machine's files, and say what they require."""
         files = self._files(admin, target, has_keys)
-        output = self._run_install(target, files, "--dry-run", "--json")
+        try:
+            output = self._run_install(target, files, "--dry-run", "--json")
+        except Refusal as error:
+            if not self._withdraw_rejoin(admin, error):
+                raise
+            self._check_files(admin, target, has_keys)
+            return
         target.action = Action(json.loads(output)["action"])
         if self._choices.restart and target.action is not Action.START:
             target.is_mere_restart = target.action is not Action.RESTART
             target.action = Action.RESTART
+
+    def _withdraw_rejoin(self, admin: Administrator, refusal: Refusal) -> bool:
+        """
+        Take `rejoin` out of the record if the cluster's first release has refused it,
+        and return whether it has.  `init` sets it before that release is chosen.
+        """
+        chosen, name = dict(admin.record.options), templates.REJOIN_OPTION
+        is_first = all(one.is_new for one in self.targets)
+        is_unknown = f" {name}: unknown option" in str(refusal)
+        if not (is_first and is_unknown and chosen.pop(name, False)):
+            return False
+        admin.change(evolve(admin.record, options=chosen))
+        admin.refresh()
+        self._report(f"this release has no option {name}, so it is left out")
+        return True
 
     def _plan_cluster(self, draft: Administrator, healthy: list[str]) -> list[str]:
         steps = []
@@ -496,7 +517,7 @@ class Rollout:
         if target.needs_build:
             self._releases.build(target)
             target.state = "has the new release, but its member is not changed"
-        elif renewal.keeps_certificates(self._admin, target):
+        elif not target.is_new and renewal.keeps_certificates(self._admin, target):
             return  # `plan` has checked the files
         self._check_files(self._admin, target, has_keys=True)
 
