@@ -53,7 +53,7 @@ def save(directory, text=ANN):
 
 def kvdbctl(**options):
     words = [f"--{name}={value}" for name, value in options.items()]
-    asked = read([*words, "status"], StandardStreams(None, None, None, False))
+    asked = read([*words, "get", "/key"], StandardStreams(None, None, None, False))
     return make_client(asked.kept, Clock(), os.environ.get)
 
 
