@@ -74,7 +74,7 @@ class Action:
     """
     One request.  The API that serves it fills in the fields, and then calls `finish`.
 
-    @ivar api: `http`, `grpc` or `gateway`.
+    @ivar api: `http`, `grpc` or `gateway`; `peer` for a member's request to rejoin.
     @ivar user: the authenticated user; None for an anonymous or unknown client.
     @ivar size: the bytes of the bodies or messages of the request and its response.
     @ivar credentials, certificate_name: what the client has presented.  They identify

@@ -57,6 +57,9 @@ def parse_options(
             member_id = merged["--id"] if merged["--id"].isdigit() else "1"
             arguments.append(f"--cluster={member_id}={scheme}://127.0.0.1:1")
         options.parseOptions(arguments)
+        if options["rejoin"]:
+            # Its start may wait for the cluster, and it needs a service manager.
+            raise UsageError("--rejoin: not supported in an embedded member")
         if options["join"] and options["peer-url"] and not sources.of("id"):
             # The start returns the member's addresses, so it cannot wait for an id.
             raise UsageError("--join: requires --id in an embedded member")

@@ -63,10 +63,11 @@ from kvdb.node.members.other_clusters import OtherClusters
 from kvdb.node.members.peer_starts import PeerStarts
 from kvdb.node.members.promotion import Promotions
 from kvdb.node.members.refused_members import RefusedMembers
+from kvdb.node.members.replacements import Replacements
 from kvdb.node.outbox import Outbox
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.node.settings import NodeSettings
-from kvdb.node.status import node_status
+from kvdb.node.status import alarms, node_status
 from kvdb.node.storage.compaction import Compaction
 from kvdb.node.storage.history_space import HistorySpace
 from kvdb.node.storage.replica import Replica
@@ -74,6 +75,7 @@ from kvdb.node.storage.snapshots import Incoming, Snapshots
 from kvdb.node.timestamps import time_ms_of
 from kvdb.node.watches import Watches
 from kvdb.peer.handshake import Hello, MemberIdentity, Refusal, RefusalCode
+from kvdb.peer.rejoining import RejoinRequest, Verdict
 from kvdb.peer.report import MemberReport
 from kvdb.peer.snapshots import SnapshotRefused
 from kvdb.raft.messages import NO_NODE, Entry, Message
@@ -131,6 +133,9 @@ class NodeNetwork(Protocol):
     def versions(self) -> Mapping[int, int]:
         """The peer protocol version last negotiated with each member, by member id."""
 
+    def who_asks(self, url: str) -> Deferred[RejoinRequest | str]:
+        """The request of the process at `url` to be replaced, or why there is none."""
+
     def send_snapshot(
         self, to: int, message: Message, chunks: Iterator[bytes]
     ) -> Deferred[None]:
@@ -155,6 +160,9 @@ class Node(PumpObserver):
     @ivar listed: the peer URLs of the other members in this member's options, by id.
     @ivar note_held_back: called when this member declines to found a second cluster.
     @ivar read_lost: returns the members that an operator named as lost in a recovery.
+    @ivar note_replaced: called with a member that this leader has proposed to replace,
+        and with whether its removal is known to have been applied.
+    @ivar rejoin_request: the request by which this member asks to be replaced, if any.
     """
 
     clock: IReactorTime
@@ -172,6 +180,7 @@ class Node(PumpObserver):
     admission: Admission = field(init=False)
     other_clusters: OtherClusters = field(init=False)
     refused_members: RefusedMembers = field(init=False)
+    replacements: Replacements = field(init=False)
     snapshots: Snapshots = field(init=False)
     failover: Failover = field(init=False)
     watches: Watches = field(init=False)
@@ -200,6 +209,10 @@ class Node(PumpObserver):
     _lost_members: LostMembers = field(init=False)
     listed: Mapping[int, str] = field(factory=dict, kw_only=True)
     note_held_back: Callable[[], None] = field(default=lambda: None, kw_only=True)
+    note_replaced: Callable[[Member, bool], None] = field(
+        default=lambda member, is_applied: None, kw_only=True
+    )
+    rejoin_request: RejoinRequest | None = field(init=False, default=None)
     _shipper: BackupShipper | None = field(init=False, default=None)
     _observers: Sequence[PumpObserver] = field(init=False)
     _term_at_start: int = 0
@@ -304,6 +317,14 @@ class Node(PumpObserver):
             self.pump, network.connected, self.listed, self.note_held_back
         )
         self.refused_members = RefusedMembers(self.pump, network.connected)
+        self.replacements = Replacements(
+            self.membership,
+            self.admission,
+            self.reports,
+            self.refused_members,
+            lambda url: network.who_asks(url),
+            self.note_replaced,
+        )
         self.monitor = HealthMonitor(
             self.health,
             self.pump,
@@ -571,7 +592,7 @@ class Node(PumpObserver):
         return self.store.members
 
     def next_member_id(self) -> int:
-        return max([*self.store.members, *self.store.removed], default=0) + 1
+        return self.membership.next_id()
 
     def was_promoted(self, node_id: int) -> bool:
         return node_id in self.membership.promoted
@@ -595,6 +616,7 @@ class Node(PumpObserver):
             self.capabilities.warnings(),
             self.membership.warnings(),
             self.refused_members.warnings(),
+            self.replacements.warnings(),
             self.other_clusters.warnings(),
             self._lost_members.warnings(),
             self.backup_progress.warnings(),
@@ -604,7 +626,13 @@ class Node(PumpObserver):
             self.more_warnings(),
         )
         status = node_status(self.pump, self.reports, warnings)
-        return evolve(status, backup=self.backup_progress.status())
+        return evolve(
+            status, alarms=self.alarms(), backup=self.backup_progress.status()
+        )
+
+    def alarms(self) -> list[str]:
+        """Describe each fault of this member or cluster that needs an operator."""
+        return [*alarms(self.pump, self.reports), *self.replacements.alarms()]
 
     def pools(self) -> Mapping[Limit, PoolUse]:
         return {
@@ -635,6 +663,10 @@ class Node(PumpObserver):
         if Condition.REFUSED in self.health.conditions:
             self.monitor.refresh()  # the refusal may have come from a stranger
         return refusal
+
+    def rule_on(self, request: RejoinRequest) -> Verdict:
+        """Return the verdict on the data directory of a process with `--rejoin`."""
+        return self.replacements.respond(request)
 
     def known_instance(self, node_id: int) -> int:
         """The instance id by which this member recognizes the member `node_id`."""

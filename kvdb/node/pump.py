@@ -180,6 +180,7 @@ class Pump:
     @ivar disk: measures free space, and notices a disk that does not respond.
     @ivar leader_changes: how often this member has seen a different member become
         leader.
+    @ivar error: the error that has stopped the node, if any.
     """
 
     clock: IReactorTime
@@ -213,6 +214,7 @@ class Pump:
     election_timer: ElectionTimer = field(init=False)
     running: bool = False
     leader_changes: int = 0
+    error: BaseException | None = None
     _last_leader: int = NO_NODE
     _admission: WriteAdmission = field(init=False)
     _overdue_reads: OverdueReads = field(init=False)
@@ -347,6 +349,7 @@ class Pump:
         """
         if not self.running:
             return
+        self.error = failure.value
         why = log_fatal_error(failure, self.log.directory)
         self.halt("the node has failed and is stopping")
         self.stop(why, 1)

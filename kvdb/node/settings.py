@@ -28,6 +28,8 @@ class NodeSettings:
         campaigns.  The actual number is random, up to twice as many.
     @ivar heartbeat_ticks: the ticks between a leader's heartbeats.
     @ivar leader_priority: a leader hands over to a fit voter with a higher value.
+    @ivar rejoin: whether a member that has lost its data is replaced without an
+        operator: this member, and while it leads, the others that ask for that.
     @ivar sync_interval: the seconds for which entries may be acknowledged before they
         are synced.  With 0 they are synced first.
     @ivar request_timeout: the seconds that a caller waits for a write or a read.
@@ -89,6 +91,7 @@ class NodeSettings:
     backup_retention: float = 7 * 86_400.0
     max_unshipped_bytes: int = 128 << 20
     leader_priority: int = 0
+    rejoin: bool = False
     backup_recipients: tuple[str, ...] = field(default=(), kw_only=True)
     shared_options: tuple[tuple[str, int], ...] = field(default=(), eq=False)
 

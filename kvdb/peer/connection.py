@@ -38,6 +38,7 @@ from twisted.python.failure import Failure
 from kvdb.peer.framing import (
     MAX_FRAME_BYTES,
     MAX_HELLO_BYTES,
+    Frame,
     FrameProtocol,
     FrameTooLong,
     FrameType,
@@ -58,6 +59,12 @@ from kvdb.peer.handshake import (
 from kvdb.peer.sockets import bound_unsent
 from kvdb.store.releases import MAX_VERSION, MIN_VERSION
 from kvdb.tls.reasons import of_lost
+
+MAX_HANDSHAKES: Final = 64
+"""
+The most incoming peer connections that may be in their handshake at once; one more
+closes the oldest.
+"""
 
 MAX_QUEUE_BYTES: Final = 64 * 2**20
 """Bytes of entries that may wait to be written to one member; more are dropped."""
@@ -175,6 +182,13 @@ class Owner(Protocol):
         """
         Create the `Channel` for an incoming connection, according to the purpose in its
         HELLO.
+        """
+
+    def respond(self, transport: Any, kind: FrameType, body: bytes) -> Frame:
+        """
+        Return the response to a REJOIN or WHO_ASKS frame (`kvdb.peer.rejoining`).
+
+        @raise ProtocolError: the frame is invalid.
         """
 
     def connection_made(self, connection: PeerConnection) -> None:
@@ -477,6 +491,14 @@ class AcceptedConnection(PeerConnection):
         """
         super().note(fault)
         self._owner.warn(self.who, fault)
+
+    def frame_received(self, kind: FrameType, body: bytes) -> None:
+        """Handle a frame, which may be one of the two that need no handshake."""
+        is_first = self.state is ConnectionState.GREETING
+        if is_first and kind in (FrameType.REJOIN, FrameType.WHO_ASKS):
+            self.part(*self._owner.respond(self.transport, kind, body))
+        else:
+            super().frame_received(kind, body)
 
     def greeted(self, theirs: Hello) -> None:
         """

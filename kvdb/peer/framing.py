@@ -64,6 +64,13 @@ class FrameType(enum.IntEnum):
     REPORT = 9
     MESSAGES_PART = 10
     MESSAGES_LAST_PART = 11
+    REJOIN = 12
+    VERDICT = 13
+    WHO_ASKS = 14
+
+
+Frame = tuple[FrameType, bytes]
+"""The type and the body of a frame."""
 
 
 class ProtocolError(Exception):

@@ -333,15 +333,20 @@ def admit(
         return _wrong_instance(peer)
     # An older copy of the directory has lost votes and acknowledged entries too. A peer
     # of an earlier release sends no starts, and cannot be checked.
+    if is_older_copy(peer, starts):
+        return _rolled_back(peer, local, starts[peer.node_id])
+    return None
+
+
+def is_older_copy(peer: MemberIdentity, starts: Mapping[int, PeerStart]) -> bool:
+    """Whether the data directory of `peer` lacks the start that `starts` has of it."""
     last_seen = starts.get(peer.node_id)
-    if (
+    return (
         last_seen is not None
         and last_seen.instance_id == peer.instance_id
-        and peer.starts.count
+        and peer.starts.count > 0
         and not peer.starts.remembers(last_seen.start)
-    ):
-        return _rolled_back(peer, local, last_seen)
-    return None
+    )
 
 
 def _wrong_cluster(peer: MemberIdentity, local: MemberIdentity) -> Refusal:

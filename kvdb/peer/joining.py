@@ -24,26 +24,18 @@ from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred, gatherResults, maybeDeferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IListeningPort, IReactorTime
-from twisted.internet.protocol import connectionDone
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.common.escaping import shell_word
 from kvdb.peer.addresses import Dial
 from kvdb.peer.certificates import Authenticator, accept_any
-from kvdb.peer.connection import PeerSettings, QuietFactory
-from kvdb.peer.framing import (
-    MAX_HELLO_BYTES,
-    FrameProtocol,
-    FrameTooLong,
-    FrameType,
-    ProtocolError,
-)
+from kvdb.peer.exchanges import Exchanges, Listen
+from kvdb.peer.framing import Frame, FrameType, ProtocolError
 from kvdb.peer.handshake import (
     NO_CLUSTER,
-    NOT_A_PEER_RESPONSE,
     Hello,
     MemberIdentity,
     Purpose,
@@ -54,10 +46,8 @@ from kvdb.peer.handshake import (
     encode_hello,
     encode_refusal,
 )
-from kvdb.peer.peers import MAX_HANDSHAKES, Listen
 from kvdb.raft.messages import APPLY_THREAD, NO_NODE
 from kvdb.store.membership.peer_urls import read_url
-from kvdb.tls.reasons import of_lost
 
 log = Logger(namespace="kvdb.peer")
 
@@ -88,68 +78,10 @@ class IdTaken(Exception):
     """The member at this peer URL has already run with another data directory."""
 
 
-class _FirstFrame(FrameProtocol):
-    """
-    A connection that lasts for the first frame from the other side only.
-
-    @ivar received: fires with that frame, or with the reason why none arrived.
-    @ivar gone: fires when the connection has closed.
-    @param connections: a list that holds this connection while it is open.
-    @param greeting: the HELLO to send, if this side dialled.
-    """
-
-    def __init__(
-        self,
-        clock: IReactorTime,
-        connections: list[_FirstFrame],
-        greeting: Hello | None = None,
-    ) -> None:
-        super().__init__(MAX_HELLO_BYTES)
-        self.received: Deferred[Response] = Deferred()
-        self.gone: Deferred[None] = Deferred()
-        self._clock = clock
-        self._connections = connections
-        self._greeting = greeting
-        self._timeout: IDelayedCall | None = None
-
-    def connectionMade(self) -> None:
-        self._connections.append(self)
-        seconds = PeerSettings().handshake_seconds
-        self._timeout = self._clock.callLater(
-            seconds, self.abort, f"no handshake in {seconds:g} s"
-        )
-        if self._greeting is not None:
-            self.send_frame(FrameType.HELLO, encode_hello(self._greeting))
-
-    def frame_received(self, kind: FrameType, body: bytes) -> None:
-        if kind not in (FrameType.HELLO, FrameType.REFUSE):
-            raise ProtocolError(f"a {kind.name} frame before a HELLO")
-        decode = decode_hello if kind is FrameType.HELLO else decode_refusal
-        self._end(decode(body))
-        self.transport.loseConnection()
-
-    def protocol_broken(self, error: ProtocolError) -> None:
-        if self._greeting is None and isinstance(error, FrameTooLong):
-            self.transport.write(NOT_A_PEER_RESPONSE)
-        self._end(f"it is not a kvdb peer ({error.reason})")
-        self.transport.loseConnection()
-
-    def abort(self, why: str) -> None:
-        """Close the connection at once."""
-        self._end(why)
-        self.transport.abortConnection()
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if self._timeout is not None and self._timeout.active():
-            self._timeout.cancel()
-        self._connections.remove(self)
-        self._end(of_lost(self.transport, reason))
-        self.gone.callback(None)
-
-    def _end(self, response: Response) -> None:
-        self.finished = True
-        if not self.received.called:
-            self.received.callback(response)
+def _read_greeting(kind: FrameType, body: bytes) -> Hello | Refusal:
+    if kind not in (FrameType.HELLO, FrameType.REFUSE):
+        raise ProtocolError(f"a {kind.name} frame before a HELLO")
+    return decode_hello(body) if kind is FrameType.HELLO else decode_refusal(body)
 
 
 class IdFinder(Service):
@@ -190,12 +122,8 @@ class IdFinder(Service):
         self._listed = {_place(one): one for one in listed}
         self._listed.pop(_place(url), None)
         self._listen = listen
-        self._dial = dial
+        self._exchanges = Exchanges(clock, dial)
         self._authenticator = authenticator
-        self._port: IListeningPort | None = None
-        self._accepted: list[_FirstFrame] = []
-        self._dialled: list[_FirstFrame] = []
-        self._connecting: list[Deferred[Any]] = []
         self._offers: dict[tuple[str, ...], Hello] = {}
         self._collecting: IDelayedCall | None = None
         self._reminder: IDelayedCall | None = None
@@ -204,7 +132,7 @@ class IdFinder(Service):
 
     def startService(self) -> None:
         """Listen at the peer URL.  An error of `listen` is raised to the caller."""
-        self._port = self._listen(QuietFactory(self._accept))
+        self._exchanges.listen(self._listen, self._greeted)
         super().startService()
         self._remind()
 
@@ -214,16 +142,7 @@ class IdFinder(Service):
         for call in (self._collecting, self._reminder):
             if call is not None and call.active():
                 call.cancel()
-        for connecting in list(self._connecting):
-            connecting.cancel()
-        waiting: list[Deferred[Any]] = []
-        for connection in [*self._accepted, *self._dialled]:
-            waiting.append(connection.gone)
-            connection.abort("this member stops")
-        port, self._port = self._port, None
-        if port is not None:
-            waiting.append(maybeDeferred(port.stopListening))
-        return gatherResults(waiting, consumeErrors=True)
+        return self._exchanges.close()
 
     def _remind(self) -> None:
         log.info("{what}", what=self.waiting_for)
@@ -236,22 +155,12 @@ class IdFinder(Service):
 
     # Collecting offers.
 
-    def _accept(self) -> _FirstFrame | None:
-        if not self.running:
-            return None
-        greeting = [one for one in self._accepted if not one.finished]
-        if len(greeting) >= MAX_HANDSHAKES:
-            greeting[0].abort("too many connections")
-        connection = _FirstFrame(self._clock, self._accepted)
-        connection.received.addCallback(self._greeted, connection)
-        return connection
-
-    def _greeted(self, hello: Response, connection: _FirstFrame) -> None:
-        if not isinstance(hello, Hello):
-            return
+    def _greeted(self, transport: Any, kind: FrameType, body: bytes) -> Frame:
+        if kind is not FrameType.HELLO:
+            return FrameType.REFUSE, encode_refusal(_NOT_YET)
+        hello = decode_hello(body)
         peer = hello.identity
-        refusal = self._authenticator(connection.transport, peer.node_id, peer.url)
-        connection.send_frame(FrameType.REFUSE, encode_refusal(refusal or _NOT_YET))
+        refusal = self._authenticator(transport, peer.node_id, peer.url)
         if refusal is not None:
             self._wait_for(f"waiting for a valid certificate: {refusal.text}")
         # Another joining member dials for a snapshot, to check an offer of its own.
@@ -261,6 +170,7 @@ class IdFinder(Service):
             and NO_NODE < hello.target < APPLY_THREAD
         ):
             self._note_offer(hello)
+        return FrameType.REFUSE, encode_refusal(refusal or _NOT_YET)
 
     def _note_offer(self, hello: Hello) -> None:
         if self._is_checking or not self.running:
@@ -367,24 +277,11 @@ class IdFinder(Service):
         """
         Dial `url`, and greet the member that made `offer` under the id that it offered.
         """
-        if not self.running:
-            return succeed("this member stops")
         own = MemberIdentity(offer.target, self._instance_id, cluster_id, self._url)
         # A connection for messages would make the member send some at once.
         hello = Hello(own, offer.identity.node_id, Purpose.SNAPSHOT)
-        connection = _FirstFrame(self._clock, self._dialled, hello)
-        connecting: Deferred[Any] = self._dial(url).connect(
-            QuietFactory(lambda: connection)
-        )
-        self._connecting.append(connecting)
-
-        def connected(result: object) -> Deferred[Response] | str:
-            self._connecting.remove(connecting)
-            if isinstance(result, Failure):
-                return result.getErrorMessage()
-            return connection.received
-
-        return connecting.addBoth(connected)
+        frame = FrameType.HELLO, encode_hello(hello)
+        return self._exchanges.ask(url, frame, _read_greeting)
 
 
 def _place(url: str) -> tuple[str, ...]:

@@ -31,7 +31,6 @@ from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.internet.interfaces import (
     IDelayedCall,
     IListeningPort,
-    IProtocolFactory,
     IReactorTime,
 )
 from twisted.logger import Logger
@@ -39,6 +38,7 @@ from twisted.logger import Logger
 from kvdb.peer.addresses import Dial
 from kvdb.peer.certificates import Authenticator, accept_any
 from kvdb.peer.connection import (
+    MAX_HANDSHAKES,
     AcceptedConnection,
     Channel,
     ConnectionState,
@@ -48,7 +48,9 @@ from kvdb.peer.connection import (
     QuietFactory,
 )
 from kvdb.peer.copies import Copies, Probe
+from kvdb.peer.exchanges import Exchanges, Listen
 from kvdb.peer.former_urls import FormerURLs
+from kvdb.peer.framing import Frame, FrameType
 from kvdb.peer.handshake import (
     NO_CLUSTER,
     Hello,
@@ -56,10 +58,19 @@ from kvdb.peer.handshake import (
     PeerPolicy,
     Purpose,
     Refusal,
+    encode_refusal,
     negotiate,
     version_refusal,
 )
 from kvdb.peer.links import Inbox, Link
+from kvdb.peer.rejoining import (
+    RejoinRequest,
+    Verdict,
+    decode_request,
+    own_request_frame,
+    read_request,
+    verdict_frame,
+)
 from kvdb.peer.report import MemberReport
 from kvdb.peer.snapshots import (
     SnapshotSink,
@@ -69,12 +80,6 @@ from kvdb.peer.snapshots import (
 from kvdb.raft.messages import Message
 from kvdb.telemetry.histogram import Histogram
 from kvdb.wal.starts import NO_INSTANCE
-
-MAX_HANDSHAKES: Final = 64
-"""
-The most incoming peer connections that may be in their handshake at once; one more
-closes the oldest.
-"""
 
 MAX_ACCEPTED: Final = 512
 """The most incoming connections on the peer port; further ones are closed at once."""
@@ -91,12 +96,6 @@ The most peers whose last logged fault is remembered in order to suppress repeat
 warnings.
 """
 
-Listen = Callable[[IProtocolFactory], IListeningPort]
-"""
-A function that listens with a factory at this member's own peer URL, or raises
-`CannotListenError`.
-"""
-
 log = Logger(namespace="kvdb.peer")
 
 
@@ -111,6 +110,13 @@ class PeerHandler(PeerPolicy, Protocol):
         """
         The ids and the URL with which this member identifies itself in handshakes.
         """
+
+    @property
+    def rejoin_request(self) -> RejoinRequest | None:
+        """The request by which this member asks to be replaced; None if it does not."""
+
+    def rule_on(self, request: RejoinRequest) -> Verdict:
+        """Return the verdict on the data directory of a process with `--rejoin`."""
 
     def messages_received(self, sender: int, messages: Sequence[Message]) -> None:
         """
@@ -203,6 +209,7 @@ class Peers(Service):
     messages and snapshots between them.
 
     @ivar port: the listening port, while the service runs.
+    @ivar exchanges: makes the connections that need no handshake.
     """
 
     def __init__(
@@ -232,6 +239,7 @@ class Peers(Service):
         self.settings = settings or PeerSettings()
         self.port: IListeningPort | None = None
         self.transfers = SnapshotTransfers(self, dial)
+        self.exchanges = Exchanges(clock, dial)
         self._handler = handler
         self._listen = listen
         self._authenticator = authenticator
@@ -283,7 +291,7 @@ class Peers(Service):
             self._unreachable_call.cancel()
             self._unreachable_call = None
         port, self.port = self.port, None
-        waiting: list[Deferred[Any]] = [gone]
+        waiting: list[Deferred[Any]] = [gone, self.exchanges.close()]
         if port is not None:
             waiting.append(maybeDeferred(port.stopListening))
         self._fire_if_all_closed()
@@ -356,6 +364,13 @@ class Peers(Service):
         link = self._links.get(to)
         url = link.dialled_url if link is not None and self.running else None
         return self.transfers.send(to, url, message, chunks)
+
+    def who_asks(self, url: str) -> Deferred[RejoinRequest | str]:
+        """
+        Dial `url`.  The result fires with the request by which the process there asks
+        to be replaced, or with the reason why there is none.
+        """
+        return self.exchanges.ask(url, (FrameType.WHO_ASKS, b""), read_request)
 
     def connected(self) -> list[int]:
         """The sorted ids of the peers to which this member has an open link."""
@@ -504,6 +519,16 @@ class Peers(Service):
             link.other_url = peer.url
             link.version = min(self.settings.max_version, hello.max_version)
         return inbox
+
+    def respond(self, transport: Any, kind: FrameType, body: bytes) -> Frame:
+        """Return the response to a REJOIN or WHO_ASKS frame."""
+        if kind is FrameType.WHO_ASKS:
+            return own_request_frame(self._handler.rejoin_request)
+        request = decode_request(body)
+        peer = request.identity
+        if refusal := self._authenticator(transport, peer.node_id, peer.url):
+            return FrameType.REFUSE, encode_refusal(refusal)
+        return verdict_frame(self._handler.rule_on(request))
 
     def connection_made(self, connection: PeerConnection) -> None:
         """Start tracking a new connection, or close it if the service has stopped."""

@@ -20,11 +20,13 @@ from typing import Final
 
 from twisted.application.service import Service
 
+from kvdb.activity.action import Action, Operation, Result
 from kvdb.activity.audit import AuditLog, lost_lines_record
 from kvdb.server.host import Host
 from kvdb.server.logs.destinations import Stream
 from kvdb.server.logs.queue import LogQueue
 from kvdb.server.preflight import StartupError
+from kvdb.store.commands import Member
 
 MAX_QUEUED_AUDIT_BYTES: Final = 16 << 20
 """The total size of the audit log's lines that may wait to be written."""
@@ -38,6 +40,9 @@ line would compete with the reactor for the interpreter lock."""
 
 AUDIT_WARNING_SECONDS: Final = 3600.0
 """How long the status warns of lost lines after it has first reported the latest."""
+
+
+_REJOIN: Final = Operation("member.rejoin")
 
 
 class AuditFile:
@@ -141,6 +146,13 @@ class AuditService(Service):
         queue.stop_waiting()
         queue.start()
         self._opened, self.log = (file, queue), AuditLog(queue.write, now)
+
+    def record_replacement(self, member: Member, is_applied: bool) -> None:
+        """Record that this leader has removed `member` to replace it, or may have."""
+        if self.log is not None:
+            action = Action(self.log.record, "peer", _REJOIN, member.url)
+            action.details["member"] = member.id
+            action.finish(Result.OK if is_applied else Result.UNKNOWN, None)
 
     def lost_lines(self) -> int:
         """Return the number of lines that were lost since the start."""

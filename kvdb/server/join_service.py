@@ -4,6 +4,7 @@ The step of a member's first start in which it learns its id from the cluster.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, cast
 
 from twisted.application.service import Service
@@ -23,6 +24,26 @@ from kvdb.server.security import Security
 from kvdb.server.storage_services import LogService
 
 log = Logger(namespace="kvdb.server")
+
+
+def listen_at_peer_url(
+    host: Host, settings: Settings, security: Security, factory: IProtocolFactory
+) -> IListeningPort:
+    """
+    Listen at the peer URL in the options of a member whose node does not run yet.
+
+    @raise StartupError: the port cannot be opened.
+    """
+    url = settings.peer_url
+    address, port = settings.peer_listen_address(*parse_peer_url(url))
+    try:
+        listening = host.reactor.listenTCP(
+            port, security.for_members(url, factory), interface=address
+        )
+    except CannotListenError as error:
+        why = cannot_listen(error.socketError)
+        raise StartupError(f"--peer-url {url}: {why}") from error
+    return cast(IListeningPort, listening)
 
 
 class JoinService(Service):
@@ -66,27 +87,13 @@ class JoinService(Service):
             url,
             identity.instance_id,
             list(self._settings.cluster.values()),
-            self._listen,
+            partial(listen_at_peer_url, self._host, self._settings, self._security),
             self._security.dial(tcp_dial(reactor)),
             self._security.authenticator(url),
         )
         finder.startService()
         self._finder = finder
         self.learned = finder.result.addCallback(self._adopt)
-
-    def _listen(self, factory: IProtocolFactory) -> IListeningPort:
-        url = self._settings.peer_url
-        host, port = self._settings.peer_listen_address(*parse_peer_url(url))
-        try:
-            listening = self._host.reactor.listenTCP(
-                port,
-                self._security.for_members(url, factory),
-                interface=host,
-            )
-        except CannotListenError as error:
-            why = cannot_listen(error.socketError)
-            raise StartupError(f"--peer-url {url}: {why}") from error
-        return cast(IListeningPort, listening)
 
     def _adopt(self, found: MemberIdentity) -> None:
         if self.running:

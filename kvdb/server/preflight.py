@@ -29,6 +29,7 @@ from kvdb.server.open_files import reserved_files
 from kvdb.server.security import load_access, load_initial_accounts, load_tls
 from kvdb.server.unix_socket import is_stale
 from kvdb.tls.reload import InvalidFile, RealFiles
+from kvdb.wal.aside import is_split_by_member
 from kvdb.wal.data_directory import RealDirectories, why_unusable
 from kvdb.wal.filesystem import CannotLock, DirectoryInUse, hold_lock
 
@@ -109,7 +110,7 @@ def check(settings: Settings, owner: tuple[int, int] = NO_OWNER) -> Settings:
     _check_files(settings)
     if not os.path.exists(f"{settings.data_dir}/log") and (why := why_no_id(settings)):
         raise StartupError(why)
-    _check_directory(settings.data_dir, owner)
+    _check_directory(settings.data_dir, owner, rejoin=settings.node.rejoin)
     _check_space(settings.data_dir)
     peer_host, peer_port = parse_peer_url(settings.peer_url)
     what = f"the peer URL {settings.peer_url} in --cluster"
@@ -250,11 +251,12 @@ def _check_files(settings: Settings) -> None:
         raise StartupError(str(error)) from error
 
 
-def _check_directory(path: str, owner: tuple[int, int]) -> None:
+def _check_directory(path: str, owner: tuple[int, int], *, rejoin: bool) -> None:
     directory = Path(path) / "log"
     missing = [one for one in (directory, *directory.parents) if not one.exists()]
     try:
-        if why := why_unusable(RealDirectories(), path):
+        goes_on_moving = rejoin and is_split_by_member(RealDirectories(), path)
+        if not goes_on_moving and (why := why_unusable(RealDirectories(), path)):
             raise StartupError(f"--data-dir: {why}")
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if owner != NO_OWNER:

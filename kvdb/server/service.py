@@ -5,6 +5,7 @@ The tree of services, which creates and connects all parts of a member.
 
     Kvdb                 starts its children in order, stops them in reverse
       Security           certificates, keys, the access file
+      RejoinService      with --rejoin: whether the data is used, or makes way
       LogService         the lock of the data directory, the Raft log
       JoinService        the wait for an id, if the member must learn it
       AuditService       the file of the audit log
@@ -86,6 +87,9 @@ from kvdb.server.preflight import (
     check,
 )
 from kvdb.server.process import COLLECT_AFTER, SWITCH_SECONDS, set_up_process
+from kvdb.server.rejoin.asker import Asker
+from kvdb.server.rejoin.running import Rejoiner
+from kvdb.server.rejoin.starting import RejoinService
 from kvdb.server.security import Security
 from kvdb.server.storage_services import LogService, StoreService
 from kvdb.server.systemd import (
@@ -165,6 +169,7 @@ class NodeService(Service):
     node: Node | None = None
     peers: Peers | None = None
     peer_url: str | None = None
+    _rejoiner: Rejoiner | None = None
 
     def __init__(
         self,
@@ -249,6 +254,7 @@ class NodeService(Service):
             more_warnings=self.warnings,
             listed=other_members(self._settings.cluster, self._settings.peer_url, url),
             note_held_back=partial(note.write, own),
+            note_replaced=self._audit.record_replacement,
             moves=moves,
             forget_moves=file.remove,
             read_lost=partial(read_lost_members, file.filesystem, file.directory),
@@ -280,6 +286,12 @@ class NodeService(Service):
         )
         node.attach(self.peers)
         self.node = node
+        if self._settings.node.rejoin and (listed := self._settings.other_peer_urls):
+            asker = Asker(reactor, self.peers.exchanges, listed)
+            self._rejoiner = Rejoiner(
+                self._host, self._settings, node, asker, self._exit
+            )
+            self._rejoiner.start()
         self.peers.startService()
         node.start()
 
@@ -296,6 +308,12 @@ class NodeService(Service):
 
     def _stop(self, why: str, status: int) -> None:
         """Stop the member at the node's request; the status is 0 after its removal."""
+        if self._rejoiner is None:
+            self._exit(why, status)
+        else:
+            self._rejoiner.node_stopped(why, status)
+
+    def _exit(self, why: str, status: int) -> None:
         if status == 0 and not self._settings.node_id:
             why = f"{why}.  {_new_directory_advice(self._settings)}"
         self._host.stop(why, status)
@@ -334,6 +352,8 @@ class NodeService(Service):
     def stopService(self) -> Generator[Deferred[Any], Any, None]:
         """Stop the node and close its peer connections."""
         super().stopService()
+        if self._rejoiner is not None:
+            self._rejoiner.stop()
         if self.node is not None:
             yield self.node.finish_backup()
             self.node.halt()
@@ -487,6 +507,9 @@ class Kvdb(MultiService):
         log_service = LogService(host, settings)
         self._join_service = JoinService(host, settings, security, log_service)
         store_service = StoreService(host, settings, log_service)
+        self._rejoin_service = RejoinService(
+            host, settings, security, log_service, store_service, self._announce_wait
+        )
         audit = AuditService(host, settings.audit_log)
         self.node_service = NodeService(host, settings, security, store_service, audit)
         log_queue = None if process_log is None else process_log.queue
@@ -495,6 +518,7 @@ class Kvdb(MultiService):
         )
         for name, service in (
             ("security", security),
+            ("rejoin", self._rejoin_service),
             ("log", log_service),
             ("join", self._join_service),
             ("audit", audit),
@@ -526,8 +550,8 @@ class Kvdb(MultiService):
         Start the child services in order.  For an error in `FATAL`, the host is asked
         to stop the member with the error's message.
 
-        A member that must learn its id starts its store, node and HTTP servers later,
-        once it has the id.
+        A member that has `--rejoin`, or must learn its id, starts its node and HTTP
+        servers later, once it has asked its cluster.
         """
         Service.startService(self)
         with self._stopping_on_errors():
@@ -538,22 +562,34 @@ class Kvdb(MultiService):
         for service in self:
             if service.running:
                 continue
-            service.startService()
-            if service is self._log_service and self._stop_if_not_a_member():
+            if service is self._join_service and self._stop_if_not_a_member():
                 return
-            if service is self._join_service and self._join_service.learned is not None:
+            service.startService()
+            if service is self._rejoin_service and self._rejoin_service.settled:
+                self._rejoin_service.settled.addBoth(self._continue_start)
+                return
+            if service is self._join_service and self._join_service.learned:
                 self._join_service.learned.addBoth(self._continue_start)
-                # Waiting counts as started, or `systemctl start` would block until the
-                # member is added.  So the watchdog must be served from now on.
-                for other in self:
-                    if isinstance(other, StatusNotifier):
-                        other.startService()
-                break
+                self._announce_wait()
+                return
+        self._announce_start()
+
+    def _announce_wait(self) -> None:
+        """
+        Tell systemd that a member which waits for its cluster has started, or
+        `systemctl start` would block.  So the watchdog must be served from now on.
+        """
+        for service in self:
+            if isinstance(service, StatusNotifier) and not service.running:
+                service.startService()
+        self._announce_start()
+
+    def _announce_start(self) -> None:
         if not self._settings.is_started_as_etcd:
             self._host.notify(READY)
 
     def _continue_start(self, result: Failure | None) -> None:
-        """Finish the start of a member that has waited for its id, or stop it."""
+        """Finish the start of a member that has waited for its cluster, or stop it."""
         if not self.running:
             return
         try:
@@ -583,7 +619,8 @@ class Kvdb(MultiService):
     def progress(self) -> NodeStatus | str:
         """Return the member's status, or until its node runs, what it waits for."""
         if self.node_service.node is None:
-            return self._join_service.waiting_for or "starting"
+            waiting = self._rejoin_service.waiting_for or self._join_service.waiting_for
+            return waiting or "starting"
         return self.status()
 
     def status(self) -> NodeStatus:

@@ -37,6 +37,7 @@ from kvdb.wal.instance import InstanceFile, PartsDiffer
 from kvdb.wal.journal import start_again
 from kvdb.wal.log import WalIdentity, WriteAheadLog
 from kvdb.wal.segment import CUT_SHORT_REMEDY
+from kvdb.wal.starts import Start
 from kvdb.wal.unsynced import LOST, REMEDY, UnsyncedMarker
 
 log = Logger(namespace="kvdb.server")
@@ -70,6 +71,7 @@ class LogService(Service):
 
     log: WriteAheadLog | None = None
     _unsynced: UnsyncedMarker | None = None
+    _own_start: Start | None = None
 
     def __init__(self, host: Host, settings: Settings) -> None:
         self._host = host
@@ -79,6 +81,15 @@ class LogService(Service):
         """
         Open the log; on the first start, record the member's identity in it.  A member
         that must learn its id from the cluster records `NO_NODE` until `adopt`.
+        """
+        self.open(decides_later=False)
+
+    def open(self, *, decides_later: bool) -> None:
+        """
+        Start this service.
+
+        @param decides_later: whether a new log gets no member id until `follow_options`
+            or `adopt`, whatever the options say.
         """
         super().startService()
         settings, host = self._settings, self._host
@@ -117,7 +128,10 @@ class LogService(Service):
         if self.log.identity is None or self.log.identity.node_id == NO_NODE:
             if not note.exists():  # `undo_founding` leaves an empty store
                 self._check_no_store()
-            self.log.set_identity(self._first_identity(self.log.identity))
+            first = self._first_identity(self.log.identity)
+            if decides_later:
+                first = evolve(first, cluster_id=0, node_id=NO_NODE)
+            self.log.set_identity(first)
         identity = self.log.identity
         assert identity is not None, "an identity was just recorded"
         if settings.node_id not in (NO_NODE, identity.node_id):
@@ -125,8 +139,17 @@ class LogService(Service):
                 f"{settings.data_dir} holds the data of member {identity.node_id}, not"
                 f" of member {settings.node_id}: use another --id or --data-dir"
             )
-        if not identity.is_format_1:
+        # A process that opens its log many times must not push out the earlier starts.
+        is_counted = self._own_start and self._own_start == identity.starts.newest
+        if not (identity.is_format_1 or is_counted):
             self._count_start(self.log, identity)
+            self._own_start = self.identity.starts.newest
+
+    def follow_options(self) -> None:
+        """Give an open log without a member id the identity that the options name."""
+        assert self.log is not None, "the log is not open"
+        if self.identity.node_id == NO_NODE:
+            self.log.set_identity(self._first_identity(self.identity))
 
     def _follow_new_options(self, opened: WriteAheadLog) -> None:
         """Let a founder that has held back join a cluster, or found a different one."""

@@ -49,6 +49,7 @@ from kvdb.store.commands import Member, Record
 from kvdb.store.engine.base import Engine, Pair
 from kvdb.store.history import decode_events_name, decode_history_key
 from kvdb.store.leases import Lease, attachment, decode_lease, encode_lease
+from kvdb.store.membership.replacements import decode_replacement
 from kvdb.store.pair_checks import Beside
 from kvdb.store.store_state import BOOTSTRAP_INDEX, StoreFormatError, decode_state
 
@@ -245,7 +246,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         b"r",
         "former member",
         "kvdb.store.membership.members",
-        _numbered_key,
+        lambda name, value: (_number(name), value and decode_replacement(value)),
         None,
     ),
     PairKind(

@@ -13,7 +13,8 @@ The numbers below are those versions::
     7      release 0.4.0: renewals through the leader, long frames in parts, layout 2 of
            continuous backups; no new command or store format
     8      release 0.5.0: large deletions at one revision, abandoned leases, replicas
-    9      release 0.6.0: the records that the compacted revision replaced are swept
+    9      release 0.6.0: the records that the compacted revision replaced are swept,
+           and members that have lost their data are replaced
 
 A member stops at a command that it does not know, and cannot open a later format.  So a
 command is proposed, and a format used, only once all members know it
@@ -212,6 +213,12 @@ REPLICAS_VERSION: Final = 8
 The first protocol version with replicas, the learners that are promoted only on
 request: the mark in the entry that adds one and in its record, and the call by which a
 follower has its leader promote one (`kvdb.node.members.promotion`).
+"""
+
+REJOIN_VERSION: Final = 9
+"""
+The first protocol version in which a removal can leave the record of a replacement
+(`kvdb.store.membership.replacements`), and members respond to `kvdb.peer.rejoining`.
 """
 
 LEADER_CALLS_VERSION: Final = 7

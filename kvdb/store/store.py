@@ -82,7 +82,13 @@ from kvdb.store.commands import (
     SetAlarm,
     SetMember,
 )
-from kvdb.store.engine.base import Engine, Engines, never_over
+from kvdb.store.engine.base import (
+    Engine,
+    EngineCorrupt,
+    EngineError,
+    Engines,
+    never_over,
+)
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.history import History
 from kvdb.store.idempotency import IdempotencyTable, fingerprint, fingerprint_of_change
@@ -96,12 +102,14 @@ from kvdb.store.membership.founding import (
 from kvdb.store.membership.member_ids import MemberIdForm
 from kvdb.store.membership.member_rules import TRANSIENT, refusal, update_refusal
 from kvdb.store.membership.members import MemberTable
+from kvdb.store.membership.replacements import Replacement
 from kvdb.store.pair_kinds import check_kinds, kind_of
 from kvdb.store.ranges.key_index import KeyIndex
 from kvdb.store.releases import (
     ALARM_STOPS_GRANTS,
     FULL_SWEEP_FORMAT,
     NEWEST_STORED_VERSION,
+    REJOIN_VERSION,
     REPLICAS_VERSION,
     STORE_FORMATS,
     STRICT_COMPACTION,
@@ -215,8 +223,16 @@ class Store(StoreReads):
 
         @raise StoreFormatError: a later release wrote the store.
         """
-        store = cls(engines)
-        store._load(engines.open())
+        store, engine = cls(engines), engines.open()
+        try:
+            store._load(engine)
+        except EngineCorrupt:
+            # With --rejoin, this process goes on to open another engine at that path.
+            try:
+                engine.close()
+            except EngineError:
+                pass
+            raise
         return store
 
     @staticmethod
@@ -287,6 +303,22 @@ class Store(StoreReads):
     def removed(self) -> AbstractSet[int]:
         """The ids of members that were removed from the cluster."""
         return self._members.removed
+
+    @property
+    def replacements(self) -> Mapping[int, Replacement]:
+        """By id, the removed members that were replaced for a loss of their data."""
+        return self._members.replacements
+
+    def has_no_data(self, last_index: int) -> bool:
+        """
+        Whether this store, with a log that ends at `last_index`, holds at most what the
+        founder of an empty cluster starts with.
+        """
+        # A restored store is at the same index, but has a later revision.
+        return (
+            max(last_index, self.applied_index) <= BOOTSTRAP_INDEX
+            and self.revision <= FIRST_REVISION
+        )
 
     @property
     def conf_state(self) -> ConfState:
@@ -749,6 +781,8 @@ class Store(StoreReads):
         record = decode_member_change(v2.context)
         if record.replica:
             self._raise_format(REPLICAS_VERSION)
+        if record.replaces:
+            self._raise_format(REJOIN_VERSION)
         token = record.idempotency_key
         mark = fingerprint_of_change(v2, record) if token else b""
         known = self._outcomes.known(self._batch, token, mark) if token else None

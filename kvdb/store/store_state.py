@@ -23,7 +23,8 @@ the names of members.  Format 3 added jumps in the revision (`AdvanceRevision`).
 4 raised the number of keys that a transaction may compare, and added the record which
 says that clients of etcd see member ids with their bits rotated.  Format 5 raised the
 number of keys that one command may change, and keeps the events of a large revision in
-several records.  Format 6 drops the records that the compacted revision replaced.
+several records.  Format 6 drops the records that the compacted revision replaced, and
+records the members that were replaced because they had lost their data.
 """
 
 BOOTSTRAP_INDEX: Final = 1

@@ -15,6 +15,7 @@ one.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from attrs import frozen
@@ -73,6 +74,11 @@ class InstanceFile:
             return file.read(0, _TEXT_BYTES + 1).decode("latin-1")
         finally:
             file.close()
+
+    def instance_id(self) -> int:
+        """Return the id in the `INSTANCE` file; 0 if the file is missing or damaged."""
+        text = self.read() or ""
+        return int(text, 16) if re.fullmatch("[0-9a-f]{16}\n", text) else 0
 
     def check(self, instance_id: int, log_directory: str) -> None:
         """

@@ -35,6 +35,7 @@ from kvdb.peer.handshake import (
     Refusal,
     RefusalCode,
     admit,
+    is_older_copy,
 )
 from kvdb.store.membership.member_ids import ROTATION_FORMAT
 from kvdb.store.releases import FOUNDING_VERSION, STORE_FORMATS
@@ -222,6 +223,10 @@ class Admission(PumpObserver):
             return member.instance_id
         met = self.peer_starts.known.get(node_id)
         return self.instance_of(node_id) if met is None else met.instance_id
+
+    def is_older_copy(self, peer: MemberIdentity) -> bool:
+        """Whether this member has met a later state of the data directory of `peer`."""
+        return is_older_copy(peer, self.peer_starts.known)
 
     def _refuse_earlier_founder(self, node_id: int) -> Refusal:
         return Refusal(

@@ -1,10 +1,11 @@
 """
 Tasks that keep the replicated membership up to date.
 
-The leader promotes joining members that have caught up to voters, and records the data
-directories of new members.  Each member records its own name, and where it serves
-clients.  If members were moved while stopped (`kvdb.wal.moves`), each records its new
-URL, and the leader those of all.
+The leader promotes joining members that have caught up to voters, records the data
+directories of new members, and adds the successors of members that were removed for a
+loss of their data (`kvdb.node.members.replacements`).  Each member records its own
+name, and where it serves clients.  If members were moved while stopped
+(`kvdb.wal.moves`), each records its new URL, and the leader those of all.
 
 Rules:
 
@@ -26,7 +27,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvdb.database import NotCaughtUp
+from kvdb.database import MembershipRefused, NotCaughtUp
 from kvdb.node.health.reports import Reports
 from kvdb.node.members.admission import Admission
 from kvdb.node.members.membership import Membership
@@ -74,6 +75,7 @@ class MemberUpkeep(PumpObserver):
         if self.pump.leading:
             self.promote_learners()
             self._register_instances()
+            self._add_successors()
             self._record_upgrade()
         if self.pump.leader != NO_NODE:
             self._record_name_and_client_url()
@@ -155,6 +157,28 @@ class MemberUpkeep(PumpObserver):
                 self._start_task(
                     "register", member.id, partial(self.pump.write, command)
                 )
+
+    def _add_successors(self) -> None:
+        membership = self.membership
+        for node, one in membership.store.replacements.items():
+            if not one.successor:
+                change = partial(
+                    membership.propose,
+                    ConfChangeType.ADD_LEARNER_NODE,
+                    membership.next_id(),
+                    one.url,
+                    b"",
+                    partial(self._check_vacancy, node),
+                    one.replica,
+                )
+                self._start_task("replace", node, change)
+
+    def _check_vacancy(self, node: int) -> int:
+        # Only a leader knows this for certain.  A late addition could bring back a
+        # successor that an operator has removed.
+        if not self.pump.leading or self.pump.store.replacements[node].successor:
+            raise MembershipRefused("another leader or an operator sees to it")
+        return 0
 
     def _record_upgrade(self) -> None:
         membership = self.membership

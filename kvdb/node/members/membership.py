@@ -202,6 +202,10 @@ class Membership(PumpObserver):
         was = " any more" if node_id in self.store.removed else ""
         return UnknownMember(f"member {node_id} is not in the cluster{was}")
 
+    def next_id(self) -> int:
+        """The id for a new member: one more than the highest that was ever used."""
+        return max([*self.store.members, *self.store.removed], default=0) + 1
+
     def reached(self) -> set[int]:
         """The ids of this member and of the members that it is connected to."""
         return {self.identity.node_id, *self.network.connected()}
@@ -222,6 +226,7 @@ class Membership(PumpObserver):
         idempotency_key: bytes,
         check: Callable[[], int],
         replica: bool = False,
+        replaces: bool = False,
     ) -> Generator[Deferred[Outcome], Outcome, None]:
         """
         Propose a membership change.  The result fires once the change is applied.
@@ -230,6 +235,7 @@ class Membership(PumpObserver):
             raises `DatabaseError`, or returns the match index of the learner that is
             being promoted (0 for other changes).
         @param replica: whether the member that is added is a replica.
+        @param replaces: whether the member that is removed is to get a successor.
         @raise MembershipRefused: the change is not allowed.
         """
         if not 0 < node_id <= MAX_MEMBER_ID:
@@ -252,6 +258,7 @@ class Membership(PumpObserver):
                 idempotency_key,
                 judged,
                 replica,
+                replaces,
             )
             single = ConfChangeSingle(kind, node_id)
             return encode_conf_change(ConfChangeV2((single,), context=context))
@@ -298,6 +305,12 @@ class Membership(PumpObserver):
             learners=list(state.learners),
             note=_log_suffix(applied),
         )
+        if applied.changed and applied.record.replaces:
+            log.warn(
+                "member {node} has lost its data, and is replaced at {url} (--rejoin)",
+                node=applied.record.member_id,
+                url=self.store.replacements[applied.record.member_id].url,
+            )
         self.installed()
         return applied.settled
 

@@ -31,7 +31,6 @@ from kvdb.health import Condition
 from kvdb.node.pump import Pump, PumpObserver
 from kvdb.peer.handshake import Refusal, RefusalCode
 from kvdb.raft.messages import NO_NODE, Message, MessageType
-from kvdb.store.membership.founding import FIRST_REVISION
 from kvdb.store.store_state import BOOTSTRAP_INDEX
 
 log = Logger(namespace="kvdb.node")
@@ -81,11 +80,8 @@ class OtherClusters(PumpObserver):
 
     def _has_no_data(self) -> bool:
         store, last_index = self.pump.store, self.pump.raw_node.raft.log.last_index()
-        # A restored store is at the same index, but has a later revision.
-        return (
-            last_index == store.applied_index == BOOTSTRAP_INDEX
-            and store.revision <= FIRST_REVISION
-        )
+        # A joining member has no members yet, and founds nothing.
+        return bool(store.members) and store.has_no_data(last_index)
 
     def refused(self, node_id: int, refusal: Refusal) -> None:
         """Note a refusal that came from the address of the member `node_id`."""

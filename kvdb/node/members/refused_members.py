@@ -50,7 +50,7 @@ class RefusedMembers:
         if refusal is None:
             self._reasons.pop(peer.node_id, None)
         elif refusal.code in _REFUSALS:
-            self._note(peer.node_id, f"was refused: {_REFUSALS[refusal.code]}")
+            self.note(peer.node_id, f"was refused: {_REFUSALS[refusal.code]}")
         elif refusal.code in (RefusalCode.REMOVED_MEMBER, RefusalCode.WRONG_TARGET):
             # Without its data, a member takes all ids from its options, and those are
             # out of date after a replacement.
@@ -58,16 +58,17 @@ class RefusedMembers:
                 is_other = member.instance_id not in (0, peer.instance_id)
                 if member.url == peer.url and is_other:
                     why = _REFUSALS[RefusalCode.WRONG_INSTANCE]
-                    self._note(member.id, f"was refused: {why}")
+                    self.note(member.id, f"was refused: {why}")
 
     def reported(self, node_id: int, report: MemberReport) -> None:
         """Note a member's report, which supersedes all that was known of its data."""
         self._reasons.pop(node_id, None)
         for condition in from_bits(report.conditions):
             if condition in _DAMAGES:
-                self._note(node_id, f"last reported that {_DAMAGES[condition]}")
+                self.note(node_id, f"last reported that {_DAMAGES[condition]}")
 
-    def _note(self, node_id: int, reason: str) -> None:
+    def note(self, node_id: int, reason: str) -> None:
+        """Remember `reason`, the rest of a sentence about the member `node_id`."""
         reasons = self._reasons | {node_id: reason}
         self._reasons = {n: reasons[n] for n in self.pump.store.members if n in reasons}
 

@@ -23,6 +23,10 @@ from kvdb.wal.instance import PartsDiffer
 from kvdb.wal.log import WriteAheadLog
 
 
+class ForeignStore(PartsDiffer):
+    """The contents of a store are those of another data directory than its log's."""
+
+
 @frozen(slots=True)
 class Replica:
     """
@@ -125,7 +129,7 @@ def check_owner(log: WriteAheadLog, store: Store) -> None:
     """
     Check that the store and the log belong to the same data directory.
 
-    @raise PartsDiffer: the store records a different cluster id or data directory id
+    @raise ForeignStore: the store records a different cluster id or data directory id
         than the log.
     """
     identity = log.identity
@@ -138,7 +142,7 @@ def check_owner(log: WriteAheadLog, store: Store) -> None:
         identity.instance_id,
     ):
         return
-    raise PartsDiffer(
+    raise ForeignStore(
         f"the store in {store.engines.directory} is of cluster {store.cluster_id:016x}"
         f" and knows member {identity.node_id} as instance {instance:016x}, and the"
         f" log in {log.directory} is of cluster {identity.cluster_id:016x} and instance"

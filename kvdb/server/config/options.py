@@ -134,6 +134,12 @@ GROUPS: Final = {
         ),
         Option("join", "", "Join a running cluster instead of creating a new one."),
         Option(
+            "rejoin",
+            "",
+            "If this member's data is lost or corrupt, have the cluster replace it with"
+            " a new member at the same peer URL.  Give it to all members.",
+        ),
+        Option(
             "cluster-token",
             "TEXT",
             "A text that all members of a new cluster share.  It keeps them apart from"
@@ -745,11 +751,14 @@ class Options(usage.Options):
         audit_log = self["audit-log"]
         history = self["history"]
         is_by_time = isinstance(history, timedelta)
+        rejoin = bool(self["rejoin"])
+        is_unlisted = own_id.listed_id(self["cluster"], url) is None
         return Settings(
-            node_id=node_id,
+            # The id changes with each replacement, so only the URL names the member.
+            node_id=NO_NODE if rejoin else node_id,
             cluster=self["cluster"],
-            own_peer_url=self["peer-url"],
-            join=bool(self["join"]),
+            own_peer_url=url if rejoin else self["peer-url"],
+            join=bool(self["join"]) or (rejoin and is_unlisted),
             data_dir=str(Path(data_dir).absolute()),
             listen_host=listen_host,
             listen_peer_host=self["listen-peer-host"],
@@ -783,6 +792,7 @@ class Options(usage.Options):
                 election_ticks=self["election-ticks"],
                 heartbeat_ticks=self["heartbeat-ticks"],
                 leader_priority=self["leader-priority"],
+                rejoin=rejoin,
                 sync_interval=self["sync-interval"] / 1000,
                 request_timeout=self["request-timeout"],
                 progress_seconds=self["watch-progress-interval"],

@@ -14,6 +14,7 @@ from kvdb.former_names import keep_former_names
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.node.settings import NodeSettings
 from kvdb.server.config.listen_urls import Listener
+from kvdb.store.membership.peer_urls import is_same_place
 from kvdb.tls.settings import TLSFiles
 
 
@@ -24,7 +25,8 @@ class Settings:
 
     @ivar node_id: the member's id; `NO_NODE` if it is to be found from the data
         directory or by `own_peer_url`.
-    @ivar own_peer_url: the value of `--peer-url`, if given.
+    @ivar own_peer_url: the value of `--peer-url`, if given.  With `--rejoin`, it is
+        also the URL that `--id` selects.
     @ivar cluster: the peer URL of each member by id; used only if the member starts
         without data.
     @ivar join: whether to join an existing cluster.
@@ -152,6 +154,12 @@ class Settings:
     def peer_url(self) -> str:
         """This member's peer URL according to `--peer-url` or `--cluster`."""
         return self.own_peer_url or self.cluster[self.node_id]
+
+    @property
+    def other_peer_urls(self) -> list[str]:
+        """The peer URLs in `--cluster` apart from this member's own."""
+        own = self.peer_url
+        return [url for url in self.cluster.values() if not is_same_place(url, own)]
 
 
 keep_former_names(__name__)

@@ -38,6 +38,7 @@ _VALUES: Final = (
     "max-txn-ops",
     "max-value-bytes",
     "peer-client-cert-auth",
+    "rejoin",
     "tick",
     "tls-min-version",
     "token-ttl",

@@ -27,7 +27,6 @@ from kvdb.http.site import Site
 from kvdb.node.backup.progress import BackupProgress
 from kvdb.node.node import Node
 from kvdb.node.pump import Pump
-from kvdb.node.status import alarms
 from kvdb.peer.peers import Peers, PeerStatus
 from kvdb.raft.messages import NO_NODE
 from kvdb.raft.status import Status
@@ -126,6 +125,13 @@ METRICS: Final = (
         "Number of leader changes seen by this member.",
     ),
     Row(
+        "kvdb_server_member_replacements",
+        COUNTER,
+        lambda s: len(s.node.store.replacements),
+        "Number of members that the cluster has replaced because they had lost their"
+        " data (--rejoin), since it was founded.",
+    ),
+    Row(
         "kvdb_server_proposals_committed",
         COUNTER,
         lambda s: s.raft.commit_index,
@@ -153,7 +159,7 @@ METRICS: Final = (
     Row(
         "kvdb_server_alarms",
         GAUGE,
-        lambda s: len(list(alarms(s.pump, s.node.reports))),
+        lambda s: len(s.node.alarms()),
         "Number of active alarms of this member; /_/status has their texts.",
     ),
     Row(

@@ -129,6 +129,11 @@ An earlier release reads it as the length of an idempotency key that is cut off.
 stops at the entry, instead of adding a learner that it would promote.
 """
 
+_REPLACES: Final = 0xFFFD
+"""
+Takes the place of `_HAS_VALIDATION_FACTS` in the removal that begins a replacement.
+"""
+
 MAX_REACHED: Final = 4096
 """
 The maximum number of members that the proposer of a membership change may record in the
@@ -411,6 +416,8 @@ class MemberChange:
         the change was proposed; None in entries from releases before protocol version
         3.
     @ivar replica: whether the member that is added is a replica (`Member.replica`).
+    @ivar replaces: whether the member that is removed is to get a successor
+        (`kvdb.store.membership.replacements`).
     """
 
     session: int
@@ -421,6 +428,7 @@ class MemberChange:
     idempotency_key: bytes
     judged: Judged | None = None
     replica: bool = False
+    replaces: bool = False
 
 
 def encode_member_change(
@@ -432,6 +440,7 @@ def encode_member_change(
     idempotency_key: bytes,
     judged: Judged | None = None,
     replica: bool = False,
+    replaces: bool = False,
 ) -> bytes:
     """
     Encode the details of a Raft membership change for its context field: which proposal
@@ -440,18 +449,21 @@ def encode_member_change(
     @param judged: which members were reachable and how far a learner had caught up, so
         that every member can validate the change; None to leave that out.
     @param replica: whether the member is added as a replica, which requires `judged`.
+    @param replaces: whether the removal begins a replacement, which requires `judged`.
     @raise ValueError: `judged` lists more than `MAX_REACHED` reachable members.
     """
     encoded = url.encode()
     token = len(idempotency_key)
     if judged is None:
-        assert not replica, "a replica in an entry for earlier releases"
+        assert not (replica or replaces), "a mark in an entry for earlier releases"
         length, rest = token, b""
     else:
         count = len(judged.reached)
         if count > MAX_REACHED:
             raise ValueError(f"{count} reachable members; the limit is {MAX_REACHED}")
         length = _ADDS_REPLICA if replica else _HAS_VALIDATION_FACTS
+        if replaces:
+            length = _REPLACES
         rest = _VALIDATION_FACTS.pack(judged.match, count, token)
         rest += struct.pack(f">{count}Q", *judged.reached)
     fixed = _CHANGE.pack(session, sequence, time_ms, member_id, len(encoded), length)
@@ -473,7 +485,8 @@ def decode_member_change(context: bytes) -> MemberChange:
         url = context[start : start + url_length].decode()
         start += url_length
         is_replica = token_length == _ADDS_REPLICA
-        if is_replica or token_length == _HAS_VALIDATION_FACTS:
+        replaces = token_length == _REPLACES
+        if is_replica or replaces or token_length == _HAS_VALIDATION_FACTS:
             match, count, token_length = _VALIDATION_FACTS.unpack_from(context, start)
             start += _VALIDATION_FACTS.size
             reached = struct.unpack_from(f">{count}Q", context, start)
@@ -487,5 +500,5 @@ def decode_member_change(context: bytes) -> MemberChange:
             f"a membership change truncated after {len(context)} bytes"
         )
     return MemberChange(
-        session, sequence, time_ms, member, url, token, judged, is_replica
+        session, sequence, time_ms, member, url, token, judged, is_replica, replaces
     )

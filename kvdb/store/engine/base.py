@@ -53,7 +53,11 @@ class EngineUnreadable(EngineError, Unavailable):
     """
 
 
-class EngineDamaged(EngineError, Unavailable):
+class EngineCorrupt(EngineError):
+    """Files of the engine are corrupt or missing."""
+
+
+class EngineDamaged(EngineCorrupt, Unavailable):
     """
     A read has found stored data that is corrupt or missing.
 

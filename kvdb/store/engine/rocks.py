@@ -54,6 +54,7 @@ from kvdb.store.engine.base import (
     MAX_RESERVE_BYTES,
     Damage,
     Engine,
+    EngineCorrupt,
     EngineError,
     EngineUnreadable,
     LongWrite,
@@ -142,6 +143,9 @@ _CURRENT = "CURRENT"
 _FIRST: Final = "engine-00000001"
 _ROCKS_FILE: Final = re.compile(r"CURRENT|MANIFEST-\d+|\d+\.(sst|log)")
 _ENGINE_NAME: Final = re.compile(r"engine-\d{8}")
+_CORRUPT: Final = re.compile(r"Corruption|No such file|CURRENT (is missing|names)")
+# RocksDB also calls it corruption if a later version has written a file.
+_NEWER_FORMAT: Final = re.compile(r"unsupported format_version|unknown tag")
 
 
 def _options(is_bulk: bool = False, open_files: int = OPEN_FILES) -> Options:
@@ -515,7 +519,8 @@ def _engine_error(path: str, error: Exception) -> Exception:
             " cluster of one restore a backup, or rescue what can be read (kvdbctl"
             " recover)"
         )
-    return EngineError(
+    is_corrupt = _CORRUPT.search(text) and not _NEWER_FORMAT.search(text)
+    return (EngineCorrupt if is_corrupt else EngineError)(
         f"RocksDB in {path} cannot go on ({text}).  Check the disk.  If the other"
         " members are healthy, replace this one (kvdbctl member replace ID); otherwise"
         " restore a backup, or rescue what can be read (kvdbctl recover)"

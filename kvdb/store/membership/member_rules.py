@@ -24,7 +24,7 @@ from typing import Final
 from kvdb.raft.messages import ConfChangeType, ConfChangeV2, ConfState
 from kvdb.store.codecs.command_codec import Judged, MemberChange
 from kvdb.store.commands import Member, Outcome, OutcomeStatus, Reason, SetMember
-from kvdb.store.membership.peer_urls import MAX_URL_BYTES, read_url, url_problem
+from kvdb.store.membership.peer_urls import MAX_URL_BYTES, is_same_place, url_problem
 
 CAUGHT_UP_ENTRIES: Final = 100
 """
@@ -134,7 +134,7 @@ def _url_taken_refusal(
     Refuse `url` if another member has the same host and port; otherwise return None.
     """
     for member in members.values():
-        if member.id != node and read_url(member.url)[1:] == read_url(url)[1:]:
+        if member.id != node and is_same_place(member.url, url):
             return _refused(Reason.URL_TAKEN, member.id)
     return None
 

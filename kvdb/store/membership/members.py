@@ -3,7 +3,8 @@ The replicated membership.
 
 =====  =======================================  ==================================
 ``n``  member id                                the member
-``r``  member id                                a removed member
+``r``  member id                                a removed member, with its
+                                                `Replacement` if it has one
 ``mc``                                          voters, learners, and members that
                                                 are being added or removed
 =====  =======================================  ==================================
@@ -39,6 +40,13 @@ from kvdb.store.commands import (
 from kvdb.store.engine.base import Engine
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.membership.member_ids import MemberIdForm
+from kvdb.store.membership.peer_urls import is_same_place
+from kvdb.store.membership.replacements import (
+    Replacement,
+    decode_replacement,
+    encode_replacement,
+    replacement_of,
+)
 
 _CONF_STATE_KEY: Final = b"mc"
 _U64: Final = struct.Struct(">Q")
@@ -56,6 +64,8 @@ class MemberTable:
         which stay here until `kvdb.node.members.membership` has noted them.
     @ivar id_form: whether clients of etcd see member ids plain, or with their bits
         rotated so that JavaScript does not round them.
+    @ivar replacements: by id, the former members that were replaced because they had
+        lost their data.
     """
 
     by_id: dict[int, Member] = field(factory=dict)
@@ -63,6 +73,7 @@ class MemberTable:
     conf_state: ConfState = field(factory=ConfState)
     former_urls: set[tuple[int, str]] = field(factory=set)
     id_form: MemberIdForm = field(factory=MemberIdForm)
+    replacements: dict[int, Replacement] = field(factory=dict)
 
     @property
     def id_rotation(self) -> int:
@@ -78,8 +89,12 @@ class MemberTable:
         Load the membership from an engine whose store has the format `store_format`.
         """
         data = engine.get(_CONF_STATE_KEY)
-        removed = {_U64.unpack(key[1:])[0] for key, _ in engine.scan(b"r", b"s")}
-        members = cls({}, removed, decode_conf_state(data) if data else ConfState())
+        removed = {_U64.unpack(key[1:])[0]: one for key, one in engine.scan(b"r", b"s")}
+        conf_state = decode_conf_state(data) if data else ConfState()
+        members = cls({}, set(removed), conf_state)
+        members.replacements = {
+            node: decode_replacement(one) for node, one in removed.items() if one
+        }
         members._rebuild_by_id(
             decode_member(data) for _, data in engine.scan(b"n", b"o")
         )
@@ -94,7 +109,7 @@ class MemberTable:
             batch.changes[b"n" + _U64.pack(node)] = None
         for node in self.removed:
             batch.changes[b"r" + _U64.pack(node)] = None
-        self.by_id, self.removed = {}, set()
+        self.by_id, self.removed, self.replacements = {}, set(), {}
         for member in members:
             self._put(batch, member)
         self.set_conf_state(batch, conf_state)
@@ -108,10 +123,13 @@ class MemberTable:
         """
         node = record.member_id
         if kind is ConfChangeType.REMOVE_NODE:
-            del self.by_id[node]
+            member = self.by_id.pop(node)
             self.removed.add(node)
             batch.changes[b"n" + _U64.pack(node)] = None
             batch.changes[b"r" + _U64.pack(node)] = b""
+            if record.replaces:
+                begun = replacement_of(member, record.time_ms, self.replacements)
+                self._put_replacement(batch, node, begun)
         elif node not in self.by_id:
             self._put(batch, Member(node, record.url, replica=record.replica))
         elif self.by_id[node].replica:  # it is promoted
@@ -157,6 +175,14 @@ class MemberTable:
     def _put(self, batch: WriteBatch, member: Member) -> None:
         self.by_id[member.id] = member
         batch.changes[b"n" + _U64.pack(member.id)] = encode_member(member)
+        # Whoever takes the URL is the successor, even if an operator was first.
+        for node, one in list(self.replacements.items()):
+            if not one.successor and is_same_place(one.url, member.url):
+                self._put_replacement(batch, node, evolve(one, successor=member.id))
+
+    def _put_replacement(self, batch: WriteBatch, node: int, one: Replacement) -> None:
+        self.replacements[node] = one
+        batch.changes[b"r" + _U64.pack(node)] = encode_replacement(one)
 
     def _rebuild_by_id(self, members: Iterable[Member]) -> None:
         learners = self.conf_state.learners

@@ -206,3 +206,8 @@ def _groups(text: str, *, last: bool) -> tuple[int, ...] | None:
     if not all(0 < len(part) <= 4 and _HEX.issuperset(part) for part in parts):
         return None
     return (*(int(part, 16) for part in parts), *found)
+
+
+def is_same_place(url: str, other: str) -> bool:
+    """Whether two peer URLs have the same host and port, as no two members may."""
+    return read_url(url)[1:] == read_url(other)[1:]

@@ -1,0 +1,7 @@
+"""
+A member's own side of `--rejoin`; `kvdb.node.members.replacements` is the cluster's.
+
+`starting` settles what becomes of the data directory before the node starts, and
+`running` ends a process whose member has to be replaced.  Both describe the directory
+with `directory`, and put their questions to the cluster with `asker`.
+"""

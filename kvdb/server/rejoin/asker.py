@@ -1,0 +1,124 @@
+"""
+Puts a process's request to the members in its `--cluster`, and weighs their verdicts.
+
+Rule: the leader's verdict counts, with one exception.  Any member may know of a loss
+that the leader has not seen, so a process that has not yet asked to be replaced
+believes that member, and then asks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from attrs import define, field
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from kvdb.common.manual import manual_page
+from kvdb.peer.exchanges import Exchanges
+from kvdb.peer.rejoining import (
+    RejoinRequest,
+    Ruling,
+    Verdict,
+    read_verdict,
+    request_frame,
+)
+from kvdb.store.membership.peer_urls import is_same_place
+
+ASK_SECONDS: Final = 0.5
+"""The pause between two requests of a process that waits for its replacement."""
+
+WAYS_OUT: Final = (
+    "If no majority of the voters has its data any more, recover the cluster from a"
+    " member that has (kvdbctl apply --recover), or rescue what can be read (kvdbctl"
+    f" recover): see {manual_page('guides/restore.md')}"
+)
+"""What the operator of a member that waits for its replacement may have to do."""
+
+
+@define(slots=True, eq=False)
+class Asker:
+    """
+    Asks a cluster for its verdict on a data directory.
+
+    @ivar listed: the peer URLs of the other members in this member's options.
+    """
+
+    clock: IReactorTime
+    exchanges: Exchanges
+    listed: Sequence[str]
+
+    async def ask(
+        self, request: RejoinRequest, seconds: float | None = None
+    ) -> Verdict:
+        """
+        Ask all listed members, and the leader that they name, once.
+
+        @param seconds: the longest wait; by default, each connection's own timeouts.
+        """
+        poll = _Poll(self.exchanges, request)
+        timeout = None if seconds is None else self.clock.callLater(seconds, poll.end)
+        poll.ask(self.listed)
+        try:
+            await poll.ended
+        finally:
+            if timeout is not None and timeout.active():
+                timeout.cancel()
+        return poll.verdict()
+
+
+@define(slots=True, eq=False)
+class _Poll:
+    """
+    One round of requests.
+
+    @ivar ended: fires once all have responded, or the leader has found a loss.
+    @ivar _verdicts: by peer URL; None until the member there has responded.
+    """
+
+    _exchanges: Exchanges
+    _request: RejoinRequest
+    ended: Deferred[None] = field(factory=Deferred)
+    _verdicts: dict[str, Verdict | None] = field(factory=dict)
+
+    def ask(self, urls: Sequence[str]) -> None:
+        """Send the request to those of `urls` that have not got it."""
+        known = [self._request.identity.url, *self._verdicts]
+        new = [url for url in urls if not any(is_same_place(url, k) for k in known)]
+        self._verdicts |= dict.fromkeys(new)
+        for url in new:
+            asked = self._exchanges.ask(url, request_frame(self._request), read_verdict)
+            asked.addCallback(self._received, url)
+
+    def _received(self, verdict: Verdict | str, url: str) -> None:
+        if self.ended.called:
+            return
+        if isinstance(verdict, str):
+            verdict = Verdict(Ruling.UNKNOWN, verdict)
+        self._verdicts[url] = verdict
+        if verdict.ruling >= Ruling.LOST and verdict.leader_url:
+            self.ask([verdict.leader_url])
+        is_final = verdict.is_from_leader and verdict.ruling >= Ruling.LOST
+        if is_final or None not in self._verdicts.values():
+            self.end()
+
+    def end(self) -> None:
+        """Stop waiting for responses."""
+        if not self.ended.called:
+            self.ended.callback(None)
+
+    def verdict(self) -> Verdict:
+        """The verdict that counts among those that have arrived."""
+        known = [one for one in self._verdicts.values() if one and one.ruling]
+        if not known:
+            whys = [
+                f"{url}: {one.text if one and one.text else 'it cannot tell'}"
+                for url, one in self._verdicts.items()
+            ]
+            text = f"no member in --cluster gives a verdict ({'; '.join(whys)})"
+            return Verdict(Ruling.UNKNOWN, text)
+        highest = max(known, key=lambda one: (one.ruling, one.is_from_leader))
+        if highest.ruling is Ruling.LOST and not self._request.ticket:
+            return highest
+        return max(known, key=lambda one: (one.is_from_leader, one.ruling))
