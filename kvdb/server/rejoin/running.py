@@ -32,6 +32,7 @@ from kvdb.server.rejoin import directory
 from kvdb.server.rejoin.asker import ASK_SECONDS, WAYS_OUT, Asker
 from kvdb.store.releases import REJOIN_VERSION
 from kvdb.wal import aside
+from kvdb.wal.segment import CorruptLog
 
 log = Logger(namespace="kvdb.server")
 
@@ -95,7 +96,10 @@ class Rejoiner:
         node = self._node
         # Earlier releases neither replace members nor give verdicts.
         is_mixed = node.capabilities.has_met_earlier_than(REJOIN_VERSION)
-        if not is_mixed and (status == 0 or directory.is_loss(node.pump.error)):
+        # One bad read may pass.  The next start reads the whole log again, and asks.
+        error = node.pump.error
+        is_lost = directory.is_loss(error) and not isinstance(error, CorruptLog)
+        if not is_mixed and (status == 0 or is_lost):
             self._run(self._ask_and_exit(why, status))
         else:
             self._exit(why, status)
