@@ -142,6 +142,8 @@ class RejoinService(Service):
         if verdict.ruling is Ruling.JOIN:
             await self._make_way(found)
         elif found.error is not None:
+            if found.request is not None and found.request.is_removed:
+                return  # the usual start ends with status 0, so the member stays down
             log.warn(
                 "--rejoin leaves {why}", why=_UNRECORDED if found.request else _UNREAD
             )
