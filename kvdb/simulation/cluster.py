@@ -3,8 +3,12 @@ A simulated cluster: machines, network, clients, watchers, operator, observer.
 
 `kvdb.simulation.faults` decides what happens to it and when.
 
-Rules: each purpose has its own random source, derived from the seed and the name
-of the purpose, so that draws from one do not shift the others.
+Rules:
+
+* Each purpose has its own random source, derived from the seed and the name of the
+  purpose, so that draws from one do not shift the others.
+* Faults, clients and checks name a member by the number of its machine.  That differs
+  from the member's id after `--rejoin` has replaced it: see `Cluster.id_of`.
 """
 
 from __future__ import annotations
@@ -20,6 +24,7 @@ from attrs import define, evolve, field, frozen
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange, with_prefix
+from kvdb.node.members.replacements import MAX_REPLACEMENTS
 from kvdb.node.node import Node
 from kvdb.node.settings import NodeSettings
 from kvdb.raft.messages import Role
@@ -38,6 +43,7 @@ from kvdb.simulation.machine import (
     SYNC_FAILS,
     Machine,
     address,
+    machine_at,
     peer_url,
 )
 from kvdb.simulation.network import SimulatedNetwork, SimulatedReactor
@@ -72,6 +78,7 @@ from kvdb.simulation.workload.watchers import (
     WatchedRange,
 )
 from kvdb.store.engine.base import EngineDamaged
+from kvdb.store.store import Store
 from kvdb.wal.filesystem import DiskFull, SyncFailed
 from kvdb.wal.journal import LogClosed
 from kvdb.wal.segment import CorruptLog
@@ -168,6 +175,7 @@ class Cluster:
     @ivar destroyed: members whose data are lost, to be replaced.
     @ivar mended: whether the phase with faults is over.
     @ivar at_rest: what is done after the checks of a run.
+    @ivar after_event: what is called with a machine after each of its events.
     @ivar offspring: the clones and restored clusters that share its backup's URL.
     @ivar broken: the first violation.
     @ivar trace: called with each line of the trace.
@@ -193,6 +201,7 @@ class Cluster:
     left: set[int] = field(factory=set)
     mended: bool = False
     at_rest: list[Callable[[], None]] = field(factory=list)
+    after_event: list[Callable[[Machine], None]] = field(factory=list)
     broken: Violation | None = None
     offspring: list[Cluster] = field(factory=list, init=False)
     restores: Restores = field(init=False)
@@ -210,7 +219,7 @@ class Cluster:
         self.observer = Observer(
             self.counts,
             self.trace,
-            self._change_is_pending,
+            self.change_is_pending,
             self.chronicle,
             self.leases.outages,
         )
@@ -408,9 +417,6 @@ class Cluster:
             return
         machine.filesystem.bad_reads = 0  # a start cannot tell them from damage
         machine.start()
-        node = machine.node
-        if node is not None and node.pump.running:
-            node.pump.outbox.transport = Tap(node.network, machine, self.observer)
         self.trace(f"machine {node_id} started")
 
     def start_later(self, machine: Machine, delay: float) -> None:
@@ -432,9 +438,29 @@ class Cluster:
 
         self.timeline.after(delay, again)
 
+    def lose_power_in_a_write(
+        self, machine: Machine, operations: int, random: Random
+    ) -> None:
+        """
+        Cut the power of `machine` in the last of its next `operations` disk operations,
+        and start it again a little later.
+        """
+        disk = machine.filesystem
+        disk.crash_at = disk.operations + operations
+        disk.on_crash = lambda: self.timeline.after(0, gone, machine.lives)
+
+        def gone(life: int) -> None:
+            if machine.is_up and machine.lives == life:
+                machine.lose_power()
+                self.counts["power lost during a disk operation"] += 1
+            self.start_later(machine, 3.0 * random.random())
+
     def _observe(self, machine: Machine) -> None:
         if self.broken is not None:
             return
+        node = machine.node
+        if node is not None and node.pump.outbox.transport is node.network:
+            node.pump.outbox.transport = Tap(node.network, machine, self.observer)
         # The observer's reads must not be the ones that find a corrupt block, and
         # they take no time.
         read_seconds, machine.read_seconds = machine.read_seconds, 0.0
@@ -443,6 +469,8 @@ class Cluster:
         try:
             self.observer.look(machine)
             self._require_replicas_without_vote(machine)
+            for look in tuple(self.after_event):
+                look(machine)
         except Violation as error:
             self.fail(error)
         finally:
@@ -451,7 +479,7 @@ class Cluster:
 
     def _require_replicas_without_vote(self, machine: Machine) -> None:
         if self.operator.replicas and machine.node is not None:
-            voters = machine.node.replica.store.conf_state.voters
+            voters = _voters_in(machine.node.store)
             if promoted := self.operator.replicas.intersection(voters):
                 raise Violation(f"replicas {promoted} were promoted without a request")
 
@@ -463,12 +491,20 @@ class Cluster:
                 self.left.add(node_id)
                 self.counts["members that left"] += 1
             return
-        if not machine.was_excused:
+        rejoins = machine.node_settings.rejoin
+        is_removed = all(one.id != machine.member_id for one in self.observer.members)
+        # A removed member that gets no verdict cannot know that an operator removed it.
+        if rejoins and "(--rejoin)" in why and (machine.has_lost_data or is_removed):
+            self.counts["members that exited to rejoin"] += 1
+        elif machine.was_excused:
+            self.counts["nodes stopped by a disk fault"] += 1
+        else:
             self.fail(Violation(f"member {node_id} stopped by itself: {why}"))
             return
-        self.counts["nodes stopped by a disk fault"] += 1
+        # A bit in the number of a format looks like the data of a later release.
+        needs_operator = not rejoins or "format" in why
         for excuse, found_out in REPLACED.items():
-            if excuse in machine.excuses:
+            if excuse in machine.excuses and needs_operator:
                 self.counts[found_out] += 1
                 self.destroy(machine)
                 return
@@ -487,6 +523,8 @@ class Cluster:
         voters = self.voters()
         if len(voters) < 3 or self.destroyed or self.operator.tasks:
             return False
+        if self.plan.node.rejoin and not all(map(self.may_lose_data, voters)):
+            return False
         well = [m for m in self.up() if m.node_id in voters and not m.is_excused]
         return len(well) == len(voters) and all(
             member.instance_id
@@ -495,12 +533,55 @@ class Cluster:
             for member in machine.node.replica.store.members.values()
         )
 
+    def may_lose_data(self, node_id: int) -> bool:
+        """
+        Whether a fault may destroy the data of a member with `--rejoin` now, which must
+        then be replaced without the operator.  Other members may be down or cut off.
+        """
+        if self.destroyed or self.operator.tasks:
+            return False
+        members = {machine_at(one.url): one for one in self.observer.members}
+        machine, member = self.machines[node_id], members.get(node_id)
+        if member is None or member.id != machine.member_id or machine.has_lost_data:
+            return False
+        if machine.replacements >= MAX_REPLACEMENTS:
+            return False
+        lost = {n for n, one in self.machines.items() if one.has_lost_data} | {node_id}
+        intact = {n for n, one in members.items() if not one.learner} - lost
+        # A lost learner counts, because its promotion may be in flight.
+        if len(intact) <= len(lost - self.operator.replicas):
+            return False
+        # Empty founders that are a majority of their --cluster would found it again.
+        founders = range(1, self.plan.size + 1)
+        if 2 * len(lost.intersection(founders)) > len(founders):
+            return False
+        # A member asks only those in its --cluster.
+        if not all(intact.intersection(self.machines[n].founders) for n in lost):
+            return False
+        # A peer that has not recorded the data directory would accept an empty one.
+        return all(
+            any(
+                known.instance_id and known.id == member.id
+                for known in self.observer.members_known_to(self.machines[voter])
+            )
+            for voter in intact
+        )
+
+    @property
+    def awaits_replacement(self) -> bool:
+        """Whether a member has lost its data, so that the operator removes no other."""
+        return bool(self.destroyed) or (
+            self.plan.node.rejoin
+            and any(one.has_lost_data for one in self.machines.values())
+        )
+
     def destroy(self, machine: Machine) -> None:
         """Give up a member's data and have it replaced."""
         self.trace(f"the data of member {machine.node_id} are lost")
         if machine.is_up:
             machine.lose_power()
         self.destroyed.add(machine.node_id)
+        machine.excuses.clear()
         self.observer.forget(machine)
         self.operator.replace(machine.node_id)
 
@@ -536,7 +617,8 @@ class Cluster:
         nodes = [machine.node for machine in self.up() if machine.node]
         return max(nodes, key=lambda n: n.replica.store.applied_index, default=None)
 
-    def _change_is_pending(self) -> bool:
+    def change_is_pending(self) -> bool:
+        """Whether the leader has a membership change in its log that is not applied."""
         leader = self.leader()
         if leader is None or leader.node is None:
             return False
@@ -545,17 +627,26 @@ class Cluster:
 
     def members(self) -> list[int]:
         """
-        The ids of the members, according to the node that has applied the most entries.
+        The members' machines, according to the node that has applied the most entries.
         """
         node = self.newest()
-        return [] if node is None else sorted(node.replica.store.members)
+        members = () if node is None else node.store.members.values()
+        return sorted(machine_at(member.url) for member in members)
 
     def voters(self) -> list[int]:
         """
-        The ids of the voters, according to the node that has applied the most entries.
+        The voters' machines, according to the node that has applied the most entries.
         """
         node = self.newest()
-        return [] if node is None else sorted(node.replica.store.conf_state.voters)
+        return [] if node is None else _voters_in(node.store)
+
+    def id_of(self, node_id: int) -> int:
+        """The id that the cluster has for the member on a machine, or else had last."""
+        for member in self.observer.members:
+            if machine_at(member.url) == node_id:
+                return member.id
+        machine = self.machines.get(node_id)
+        return node_id if machine is None else machine.member_id
 
     def who_responds(self) -> list[int]:
         """The members to which a client may send requests."""
@@ -598,6 +689,11 @@ class Cluster:
             self.trace(f"  {event['log_namespace']}: {formatEvent(event)}")
 
 
+def _voters_in(store: Store) -> list[int]:
+    """The machines of the voters that `store` has."""
+    return sorted(machine_at(store.members[n].url) for n in store.conf_state.voters)
+
+
 def _nothing() -> None:
     pass
 
@@ -638,19 +734,25 @@ class Operator:
         machine = cluster.add_machine(node_id, cluster.members(), joins=True)
         cluster.start(machine)
         cluster.trace(f"the operator adds member {node_id}")
+        # Members that have rejoined have taken ids too.  One may still take this id.
+        ids = [one.id for one in cluster.observer.members]
+        ids += [
+            one.member_id for one in cluster.machines.values() if one is not machine
+        ]
+        new_id = machine.member_id = max(ids, default=0) + 1
         url = peer_url(node_id)
         if as_replica:
             self.replicas.add(node_id)
-            body = f'{{"id": {node_id}, "url": "{url}", "learner": true}}'
+            body = f'{{"id": {new_id}, "url": "{url}", "learner": true}}'
             self._until_done("/_/members", "POST", body, self._count("replicas added"))
         else:
-            self._until_done(f"/{node_id}", "POST", url, lambda: None)
+            self._until_done(f"/{new_id}", "POST", url, lambda: None)
 
     def promote(self, node_id: int) -> None:
         """Make a voter of a replica, retrying until it has caught up."""
         self.cluster.trace(f"the operator promotes member {node_id}")
         self.replicas.discard(node_id)
-        path = f"/_/members/{node_id}/promote"
+        path = f"/_/members/{self.cluster.id_of(node_id)}/promote"
         self._until_done(path, "POST", "", self._count("replicas promoted"))
 
     def _count(self, event: str) -> Callable[[], None]:
@@ -659,7 +761,7 @@ class Operator:
     def remove(self, node_id: int) -> None:
         """Have the simulated operator remove a member, retrying until that is done."""
         self.cluster.trace(f"the operator removes member {node_id}")
-        self._until_done(f"/{node_id}", "DELETE", "", lambda: None)
+        self._until_done(f"/{self.cluster.id_of(node_id)}", "DELETE", "", lambda: None)
 
     def remove_together(self, node_ids: Sequence[int]) -> None:
         """
@@ -707,7 +809,7 @@ class Operator:
             self._requests += 1
             self._ask(
                 "DELETE",
-                f"/{node_id}",
+                f"/{cluster.id_of(node_id)}",
                 "",
                 f"operator-{self._requests}",
                 partial(answered, node_id),
@@ -716,17 +818,19 @@ class Operator:
     def replace(self, node_id: int) -> None:
         """Remove a member that lost its data, and add a new one."""
         self.cluster.trace(f"the operator replaces member {node_id}")
-        self._until_done(f"/{node_id}", "DELETE", "", self.add)
+        self._until_done(f"/{self.cluster.id_of(node_id)}", "DELETE", "", self.add)
 
     def transfer(self, to: int, via: int = 0) -> None:
         """Request a transfer of leadership, once, from member `via`; 0 to draw one."""
-        self._ask("POST", "/_/leader", f'{{"id": {to}}}', "", lambda reply: None, via)
+        body = f'{{"id": {self.cluster.id_of(to)}}}'
+        self._ask("POST", "/_/leader", body, "", lambda reply: None, via)
 
     def update(self, node_id: int, url: str, then: Callable[[], None]) -> None:
         """Change the peer URL of a member."""
         self.cluster.trace(f"the operator moves member {node_id} to {url}")
         body = f'{{"url": "{url}"}}'
-        self._ask("PUT", f"/_/members/{node_id}", body, "", lambda _: then())
+        path = f"/_/members/{self.cluster.id_of(node_id)}"
+        self._ask("PUT", path, body, "", lambda _: then())
 
     def status_of(self, method: str, path: str, body: str = "") -> int:
         """
@@ -793,7 +897,8 @@ class Operator:
             status = 0 if reply is None else reply.status
             if status == 409:  # it is the permanent result of this idempotency key
                 token += "'"
-            gone = method == "DELETE" and int(path[1:]) not in self.cluster.members()
+            ids = map(self.cluster.id_of, self.cluster.members())
+            gone = method == "DELETE" and int(path[1:]) not in ids
             if status in (200, 201, 204) or (gone and status in (404, 409)):
                 self.cluster.counts[f"memberships changed by {method}"] += 1
                 self.tasks -= 1

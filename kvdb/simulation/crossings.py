@@ -28,6 +28,7 @@ from kvdb.simulation.machine import (
     DATA,
     DISK_FULL,
     PEER_PORT,
+    STORE,
     Machine,
     SimulatedDisk,
     address,
@@ -90,6 +91,7 @@ def _restore(old: Cluster, pieces: Iterator[bytes], revision: int, size: int) ->
         restore_member(machine, data)
         machine.observe = lambda _: None  # the observer knows only empty beginnings
         new.start(machine)
+    _require(new, lambda: len(new.up()) == size, "restored members start")
     nodes = [machine.node for machine in new.machines.values() if machine.node]
 
     def have(wanted: dict[bytes, Record]) -> bool:
@@ -110,11 +112,12 @@ def _restore(old: Cluster, pieces: Iterator[bytes], revision: int, size: int) ->
 def restore_member(machine: Machine, data: bytes) -> None:
     """Fill the empty disk of `machine` from the backup file `data`."""
     backup, snapshot = BackupReader(), SnapshotReader()
+    engines = machine.engines(STORE)
     for chunk in backup.feed(data):
-        write_pairs(machine.memory.open(), snapshot.decode(chunk))
+        write_pairs(engines.open(), snapshot.decode(chunk))
     revision = backup.finish().revision + REVISION_STEP
     members = [Member(node, peer_url(node)) for node in machine.founders]
-    Store.open(machine.memory).begin_anew(RESTORED_CLUSTER, members, revision)
+    Store.open(engines).begin_anew(RESTORED_CLUSTER, members, revision)
     size = machine.node_settings.segment_bytes
     log = WriteAheadLog.open(machine.filesystem, f"{DATA}/log", machine.reactor, size)
     log.set_identity(WalIdentity(RESTORED_CLUSTER, machine.node_id, machine.node_id))
@@ -194,8 +197,8 @@ def _copied(cluster: Cluster, random: Random) -> bool:
 
 def _start_copy(cluster: Cluster, original: Machine, disk: SimulatedDisk) -> None:
     members = cluster.members()
-    known = set(Store.open(disk.memory).members) & set(members)
-    if original.node_id not in known or len(known) < 2:
+    known = set(Store.open(disk.memory).members) & set(map(cluster.id_of, members))
+    if original.member_id not in known or len(known) < 2:
         return
     nodes = [m.node for m in cluster.up() if m.node and m.node_id in members]
     _require(

@@ -19,6 +19,7 @@ from kvdb.simulation.checks.model import Read, Request, Step
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.machine import CORRUPT_STORE, Machine, address
 from kvdb.simulation.workload.request_forms import GRPC, JSON
+from kvdb.store.engine.memory import CORRUPT_BLOCK
 from kvdb.store.transaction import PutKey
 
 EVERYTHING: Final = with_prefix(b"/")
@@ -219,7 +220,8 @@ def _lock_burst(cluster: Cluster, random: Random) -> bool:
 def _corrupt_block(cluster: Cluster, random: Random) -> bool:
     """
     Make some adjacent records of a voter's store unreadable.  The operator replaces the
-    member a few seconds later, unless it stops before.
+    member a few seconds later, unless it stops before.  With `--rejoin`, the engine
+    then finds the block, as in a compaction, and the operator does nothing.
     """
     if not cluster.may_destroy():
         return False
@@ -233,13 +235,16 @@ def _corrupt_block(cluster: Cluster, random: Random) -> bool:
     if not keys:
         return False
     first = random.randrange(len(keys))
-    engine.corrupt_keys = frozenset(keys[first : first + random.randint(1, 8)])
+    block = engine.corrupt_keys = frozenset(keys[first : first + random.randint(1, 8)])
+    member_id = machine.member_id
     machine.excuse(CORRUPT_STORE)
     _probe(cluster, random, [machine.node_id], 4.0, 0.3, stale=0.5)
     replace_at = cluster.timeline.now + random.uniform(2.0, 6.0)
 
     def look(found_in_life: int) -> None:
         if machine.node_id in cluster.destroyed | cluster.left:
+            return
+        if machine.member_id != member_id:
             return
         node = machine.node if machine in cluster.up() else None
         is_found = node is not None and bool(machine.memory.current.damage.reason)
@@ -250,10 +255,15 @@ def _corrupt_block(cluster: Cluster, random: Random) -> bool:
                     f"member {machine.node_id} is ready, but has read a corrupt block"
                 )
         if cluster.timeline.now >= replace_at:
-            cluster.destroy(machine)
-        else:
-            life = machine.lives if is_found else 0
-            cluster.timeline.after(DAMAGE_POLL_SECONDS, look, life)
+            if not machine.node_settings.rejoin:
+                cluster.destroy(machine)
+                return
+            if node is not None:
+                # A snapshot may have replaced the engine, but the disk is still bad.
+                machine.memory.current.corrupt_keys = block
+                machine.memory.current.damage.found(CORRUPT_BLOCK)
+        life = machine.lives if is_found else 0
+        cluster.timeline.after(DAMAGE_POLL_SECONDS, look, life)
 
     look(0)
     return True

@@ -7,7 +7,7 @@ when the fault is injected; a fault without a possible target is not counted.
 
 Rules: each fault is repaired after a while, at the latest by `mend`; data are
 destroyed on one voter at a time, and only while all others are healthy, since no
-guarantee holds beyond that.
+guarantee holds beyond that.  Only `kvdb.simulation.rejoins` goes further.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from kvdb.simulation.machine import (
     Machine,
     address,
 )
+from kvdb.simulation.rejoins import REJOIN_FAULTS
 from kvdb.simulation.slowness import SLOWNESS
 from kvdb.simulation.twins import TWINS
 from kvdb.wal.segment import Segment, from_place
@@ -225,15 +226,7 @@ def _lose_power(cluster: Cluster, machine: Machine, random: Random) -> None:
 
 @_of_a_machine
 def _lose_power_in_a_write(cluster: Cluster, machine: Machine, random: Random) -> None:
-    disk = machine.filesystem
-    disk.crash_at = disk.operations + random.randint(1, 12)
-    disk.on_crash = lambda: cluster.timeline.after(0, gone, machine.lives)
-
-    def gone(life: int) -> None:
-        if machine.is_up and machine.lives == life:
-            machine.lose_power()
-            cluster.counts["power lost during a disk operation"] += 1
-        cluster.start_later(machine, 3.0 * random.random())
+    cluster.lose_power_in_a_write(machine, random.randint(1, 12), random)
 
 
 def _lose_power_in_a_candidacy(cluster: Cluster, random: Random) -> bool:
@@ -259,7 +252,7 @@ def _lose_power_in_a_candidacy(cluster: Cluster, random: Random) -> bool:
         if node is None or machine.lives != life or cluster.mended:
             return
         syncs = node.replica.log.pending_sync_seconds() > 0
-        if syncs and node.pump.raw_node.raft.vote == machine.node_id:
+        if syncs and node.pump.raw_node.raft.vote == machine.member_id:
             cluster.timeline.after(patience * random.random(), lose)
         elif tries:
             cluster.timeline.after(0.002, look, tries - 1)
@@ -403,7 +396,7 @@ def _bit_flip(cluster: Cluster, random: Random) -> bool:
         cluster.timeline.after(2.0, settle)
 
     def settle() -> None:
-        if machine.is_up:  # the bit was not in use
+        if machine.node is not None:  # the bit was not in use
             machine.excuses.pop(BIT_FLIPPED, None)
 
     cluster.timeline.after(random.random(), again)
@@ -451,8 +444,8 @@ def _all_have_met(cluster: Cluster, machine: Machine) -> bool:
         if other.node is not None and other is not machine
     ]
     return len(logs) == len(cluster.voters()) - 1 and all(
-        machine.node_id in log.peer_starts
-        and log.peer_starts[machine.node_id].start == newest
+        machine.member_id in log.peer_starts
+        and log.peer_starts[machine.member_id].start == newest
         and not log.pending_sync_seconds()
         for log in logs
     )
@@ -492,7 +485,7 @@ def _add_replica(cluster: Cluster, random: Random) -> bool:
 
 def _promote_replica(cluster: Cluster, random: Random) -> bool:
     replicas = sorted(cluster.operator.replicas.intersection(cluster.members()))
-    if not replicas or cluster.operator.tasks or cluster.destroyed:
+    if not replicas or cluster.operator.tasks or cluster.awaits_replacement:
         return False
     cluster.operator.promote(random.choice(replicas))
     return True
@@ -500,7 +493,7 @@ def _promote_replica(cluster: Cluster, random: Random) -> bool:
 
 def _remove_member(cluster: Cluster, random: Random) -> bool:
     voters = cluster.voters()
-    if len(voters) <= 3 or cluster.operator.tasks or cluster.destroyed:
+    if len(voters) <= 3 or cluster.operator.tasks or cluster.awaits_replacement:
         return False
     leader = cluster.leader()
     if leader is not None and leader.node_id in voters and random.random() < 0.4:
@@ -518,7 +511,7 @@ def _remove_members_together(cluster: Cluster, random: Random) -> bool:
     """
     voters = cluster.voters()
     up = [m.node_id for m in cluster.up() if m.node_id in voters]
-    if len(voters) < 4 or cluster.operator.tasks or cluster.destroyed:
+    if len(voters) < 4 or cluster.operator.tasks or cluster.awaits_replacement:
         return False
     if len(up) < len(voters):
         return False
@@ -531,8 +524,10 @@ def _remove_members_together(cluster: Cluster, random: Random) -> bool:
     def ask(tries: int) -> None:
         if down.is_up or cluster.mended or cluster.operator.tasks:
             return
+        if cluster.plan.node.rejoin and cluster.awaits_replacement:
+            return
         nodes = [m.node for m in cluster.up() if m.node is not None]
-        if all(down.node_id not in node.network.connected() for node in nodes):
+        if all(down.member_id not in node.network.connected() for node in nodes):
             cluster.operator.remove_together(chosen)
         elif tries:
             cluster.timeline.after(0.1, ask, tries - 1)
@@ -615,7 +610,7 @@ REPLICA_FAULTS: Final = {
 def arm(cluster: Cluster, faults: Sequence[Fault]) -> None:
     """Schedule each of `faults` to be injected into `cluster` at its time."""
     kinds = KINDS | CROSSINGS | DEGRADATIONS | HARDSHIPS | BACKUP_FAULTS
-    kinds |= ACCOUNT_CHANGES | LONG_APPLIES | REPLICA_FAULTS
+    kinds |= ACCOUNT_CHANGES | LONG_APPLIES | REPLICA_FAULTS | REJOIN_FAULTS
 
     def strike(fault: Fault) -> None:
         inject = kinds[fault.kind]

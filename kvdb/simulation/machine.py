@@ -24,6 +24,7 @@ from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES
 from kvdb.node.backup.destination import BackupDestination
 from kvdb.node.node import Node
 from kvdb.node.settings import NodeSettings
+from kvdb.raft.messages import NO_NODE
 from kvdb.rest.context import DEFAULT_MAX_VALUE_BYTES
 from kvdb.server.config.settings import Settings
 from kvdb.server.service import Kvdb
@@ -39,19 +40,30 @@ from kvdb.tls.reload import Files
 PEER_PORT: Final = 2380
 CLIENT_PORT: Final = 80
 DATA: Final = "/data"
+STORE: Final = f"{DATA}/store"
+
+ENGINE_FILE: Final = "ENGINE"
+"""
+The file in the store of a member with `--rejoin` that stands for the engine's files.
+The records are in memory, and are gone when this file is.
+"""
 
 # Excuses: injected disk faults for which a member may stop by itself.  A member that
-# stops for one of the last three is replaced.
+# stops for one of the `LOSSES` is replaced.
 SYNC_FAILS: Final = "syncs fail"
 DISK_FULL: Final = "the disk is full"
 BAD_READS: Final = "reads are bad"
 BIT_FLIPPED: Final = "a bit was flipped"
 ROLLED_BACK: Final = "the disk was put back"
+WIPED: Final = "the disk was wiped"
 CORRUPT_STORE: Final = "a block of the store is corrupt"
 """
 The excuse that lets a member stop because a block of its store is corrupt.  A member
 that stops for this reason is replaced.
 """
+
+LOSSES: Final = (BIT_FLIPPED, ROLLED_BACK, WIPED, CORRUPT_STORE)
+"""The excuses of a member that has lost its data, or may have."""
 
 EXCUSED: Final[Mapping[str, tuple[str, ...]]] = {
     SYNC_FAILS: ("could not sync",),
@@ -59,6 +71,7 @@ EXCUSED: Final[Mapping[str, tuple[str, ...]]] = {
     BAD_READS: ("offset",),
     BIT_FLIPPED: ("offset", "format"),
     ROLLED_BACK: ("an older copy of itself",),
+    WIPED: ("another data directory",),
     CORRUPT_STORE: (CORRUPT_BLOCK,),
 }
 """
@@ -79,6 +92,11 @@ def address(node_id: int) -> str:
 def peer_url(node_id: int) -> str:
     """The peer URL of a member."""
     return f"http://{address(node_id)}:{PEER_PORT}"
+
+
+def machine_at(url: str) -> int:
+    """The number of the machine to which a peer URL leads."""
+    return int(url.rpartition(":")[0].rpartition(".")[2])
 
 
 class NoFiles:
@@ -104,7 +122,10 @@ class Machine:
     """
     A simulated machine that runs one real member, and serves as that member's `Host`.
 
-    @ivar founders: the cluster's first members.
+    @ivar node_id: the number of the machine, which gives its address.  It is also the
+        id of its member, unless that runs with `--rejoin`.
+    @ivar member_id: the id under which its node has last run.
+    @ivar founders: the machines of the cluster's first members.
     @ivar joins: whether the node is started with `--join`.
     @ivar observe: called after each event on this machine.
     @ivar ended: called when the process has ended, with the reason and the status.
@@ -113,6 +134,7 @@ class Machine:
     @ivar was_excused: whether an excuse applied when the node began to stop.
     @ivar lives: how often it was started.
     @ivar started_at: the virtual time of its last start.
+    @ivar replacements: how often `--rejoin` has replaced its member.
     @ivar boots: how often it lost power.
     @ivar clock_error: offset of the wall clock, in seconds.
     @ivar read_seconds: how long each read of the storage engine blocks the member.
@@ -129,12 +151,14 @@ class Machine:
     random: Random
     observe: Callable[[Machine], None]
     ended: Callable[[Machine, str, int], None]
+    member_id: int = field(init=False)
     reactor: Any = field(init=False)
     filesystem: SimulatedFileSystem = field(init=False)
     memory: MemoryEngines = field()
     service: Kvdb | None = None
     lives: int = 0
     started_at: float = 0.0
+    replacements: int = 0
     boots: int = 0
     clock_error: float = 0.0
     read_seconds: float = 0.0
@@ -146,13 +170,19 @@ class Machine:
     _stopping: bool = False
 
     def __attrs_post_init__(self) -> None:
+        self.member_id = self.node_id
         self.reactor = SimulatedReactor(
             self.timeline,
-            lambda: self.observe(self),
+            self._after_event,
             network=self.network,
             host=address(self.node_id),
         )
         self.filesystem = SimulatedFileSystem(self.reactor, self.random, quick_part=0.5)
+
+    def _after_event(self) -> None:
+        if (node := self.node) is not None:
+            self.member_id = node.identity.node_id
+        self.observe(self)
 
     @memory.default
     def _new_engines(self) -> MemoryEngines:
@@ -183,6 +213,12 @@ class Machine:
         """Ignore the handler `work`, because a simulated process never gets SIGHUP."""
 
     def engines(self, directory: str) -> Engines:
+        path = f"{directory}/{ENGINE_FILE}"
+        if self.node_settings.rejoin and not self.filesystem.exists(path):
+            self.memory.switch(self.memory.stage())
+            self.filesystem.make_directory(directory)
+            self.filesystem.open(path).close()
+            self.filesystem.sync_directory(directory)
         return self.memory
 
     def listen(self, port: int, factory: IProtocolFactory, address: str) -> Any:
@@ -227,6 +263,11 @@ class Machine:
         """
         return any(until >= self.timeline.now for until in self.excuses.values())
 
+    @property
+    def has_lost_data(self) -> bool:
+        """Whether a fault has destroyed data that the member has not replaced yet."""
+        return any(loss in self.excuses for loss in LOSSES)
+
     def _excuses(self, why: str) -> bool:
         """
         Whether an injected disk fault allows the member to stop now with the message
@@ -235,7 +276,7 @@ class Machine:
         return any(
             until >= self.timeline.now
             and any(part in why for part in EXCUSED[excuse])
-            and (self._starting or excuse != DISK_FULL)
+            and (self._starting or self.node is None or excuse != DISK_FULL)
             for excuse, until in self.excuses.items()
         )
 
@@ -262,7 +303,7 @@ class Machine:
         node = self.node
         if node is None or not node.pump.running or self._stopping:
             return False
-        if self.node_id not in node.store.members or node.membership.is_leaving:
+        if self.member_id not in node.store.members or node.membership.is_leaving:
             # A removed member gives up its requests, also if it has only heard of its
             # removal from another member and not applied it yet.
             return False
@@ -273,8 +314,10 @@ class Machine:
         cluster: Mapping[int, str] = {n: peer_url(n) for n in self.founders}
         if self.joins:
             cluster = {**cluster, self.node_id: peer_url(self.node_id)}
+        rejoins = self.node_settings.rejoin
         return Settings(
-            node_id=self.node_id,
+            node_id=NO_NODE if rejoins else self.node_id,
+            own_peer_url=peer_url(self.node_id) if rejoins else None,
             cluster=cluster,
             join=self.joins,
             data_dir=DATA,
@@ -300,7 +343,7 @@ class Machine:
         except Crashed:
             self.lose_power()
         else:
-            self.observe(self)
+            self._after_event()
         finally:
             self._starting = False
 

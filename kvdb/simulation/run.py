@@ -23,6 +23,10 @@ from kvdb.simulation.checks import linearizability, serializability, stale_reads
 from kvdb.simulation.checks.history import Kind, Operation, Result
 from kvdb.simulation.checks.linearizability import Violation
 from kvdb.simulation.checks.preference import require_preferred_leader
+from kvdb.simulation.checks.replacements import (
+    unfinished_replacement,
+    watch_replacements,
+)
 from kvdb.simulation.cluster import LOOK_SECONDS, Cluster, Plan
 from kvdb.simulation.faults import Fault, arm, mend
 from kvdb.simulation.machine import CORRUPT_STORE, ROLLED_BACK
@@ -124,6 +128,8 @@ def run(case: Case, trace: Callable[[str], None] | None = None) -> RunReport:
 
 
 def _run(cluster: Cluster, case: Case) -> None:
+    if case.plan.node.rejoin:
+        watch_replacements(cluster)
     for machine in list(cluster.machines.values()):
         machine.filesystem.sync_delay = 0.001
         cluster.start(machine)
@@ -193,6 +199,8 @@ def _unrest(cluster: Cluster) -> str | None:
         return "a membership change is in flight"
     if any(m.is_up and CORRUPT_STORE in m.excuses for m in cluster.machines.values()):
         return "a member with a corrupt store is not replaced yet"
+    if cluster.plan.node.rejoin and (why := unfinished_replacement(cluster)):
+        return why
     if any(not one.is_idle for one in (*cluster.all_clients, *cluster.visitors)):
         return "a client waits for a response"
     leader = cluster.leader()
@@ -204,7 +212,7 @@ def _unrest(cluster: Cluster) -> str | None:
     learners = store.conf_state.learners
     if joining := [node for node in learners if not store.members[node].replica]:
         return f"learners {joining} were not promoted"
-    for node_id in store.members:
+    for node_id in cluster.members():
         node = cluster.machines[node_id].node
         if node is None or cluster.machines[node_id].is_stopping:
             return f"member {node_id} is not running, or is about to stop"
@@ -212,7 +220,7 @@ def _unrest(cluster: Cluster) -> str | None:
             return f"member {node_id} is behind the leader"
         if node.pump.raw_node.raft.term != core.term:
             return f"member {node_id} is in another term"
-        if node.pump.leader != leader.node_id:
+        if node.pump.leader != leader.member_id:
             return f"member {node_id} does not know the leader"
         # A measurement that began during a fault can still find the member behind.
         lag = node.monitor._lag

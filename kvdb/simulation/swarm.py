@@ -28,6 +28,8 @@ from kvdb.simulation.faults import (
     Fault,
     draw_schedule,
 )
+from kvdb.simulation.machine import LOSSES
+from kvdb.simulation.rejoins import STEPS
 from kvdb.simulation.run import FIRST_FAULT, Case
 from kvdb.simulation.workload.clients import Workload
 
@@ -98,10 +100,22 @@ SITES_REMAINDERS: Final = (16, 19)
 """From `FIRST_SITES_SEED` on, seeds with these remainders modulo 20 have leader
 priorities and replicas.  Those that end in 9 have `DEGRADATIONS` too."""
 
+FIRST_REJOIN_SEED: Final = 60
+REJOIN_REMAINDERS: Final = (0, 7, 8, 14)
+"""From `FIRST_REJOIN_SEED` on, seeds with these remainders modulo 20 have `--rejoin`.
+Those that end in 7 have `DEGRADATIONS` too."""
+
+LOSS_KINDS: Final = ("bit flip", "corrupt block", "disk put back", "wiped disk")
+"""The faults after which a member with `--rejoin` must be replaced by itself."""
+
 REACHED: Final = (
     *(f"fault: {kind}" for kind in sorted(KINDS | CROSSINGS | DEGRADATIONS)),
     *(f"fault: {kind}" for kind in HARDSHIPS | LONG_APPLIES),
     *(f"fault: {kind}" for kind in BACKUP_FAULTS),
+    *(f"members that rejoined after {loss}" for loss in LOSSES),
+    *(f"crashes after {step} in a replacement" for step in STEPS),
+    "earlier data deleted after a promotion",
+    "members that exited to rejoin",
     "changes of accounts",
     "reads of guests: done",
     "reads of guests: failed",
@@ -258,7 +272,33 @@ def draw_case(seed: int, seconds: float = SECONDS) -> Case:
     )
     if seed >= FIRST_SITES_SEED and seed % 20 in SITES_REMAINDERS:
         return across_sites(case)
+    if seed >= FIRST_REJOIN_SEED and seed % 20 in REJOIN_REMAINDERS:
+        return with_rejoin(case)
     return case
+
+
+def with_rejoin(case: Case) -> Case:
+    """
+    Give the members of `case` the option `--rejoin`, and add losses of data, crashes
+    within their replacements, and sometimes a replica.
+    """
+    random = Random(f"{case.plan.seed} rejoin")
+    last = FIRST_FAULT + case.seconds * 0.8
+    # A member asks under the URL in its options, which that procedure leaves behind.
+    faults = [fault for fault in case.faults if fault.kind != "URLs updated"]
+    # Most losses need a healthy cluster, which is rare among many other faults.
+    share = random.choice([0.1, 0.3, 1.0])
+    faults = [fault for fault in faults if random.random() < share]
+    faults += draw_schedule(random, LOSS_KINDS, FIRST_FAULT, last, 2.0)
+    faults += draw_schedule(random, ["crash in a replacement"], 0.0, last, 5.0)
+    if random.random() < 0.2:
+        faults.append(Fault(FIRST_FAULT * 0.9, "replica added", 0))
+    plan = case.plan
+    return evolve(
+        case,
+        plan=evolve(plan, size=max(3, plan.size), node=evolve(plan.node, rejoin=True)),
+        faults=sorted(faults, key=lambda fault: fault.at),
+    )
 
 
 def across_sites(case: Case) -> Case:

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from kvdb.node.settings import NodeSettings
+from kvdb.simulation.checks.replacements import watch_replacements
 from kvdb.simulation.cluster import Cluster, Plan
 from kvdb.simulation.machine import Machine
 from kvdb.simulation.workload.clients import Workload
 
 
-def cluster_of(seed: int, size: int) -> tuple[Cluster, Machine]:
-    """A cluster with a stable leader, and that leader."""
-    node = NodeSettings(segment_bytes=64 << 10)  # these disks are memory
+def cluster_of(seed: int, size: int, **settings: Any) -> tuple[Cluster, Machine]:
+    """A cluster with further `NodeSettings` and a stable leader, and that leader."""
+    node = NodeSettings(segment_bytes=64 << 10, **settings)  # the disks are memory
     plan = Plan(seed=seed, size=size, node=node, workload=Workload(clients=0))
     cluster = Cluster(plan, lambda line: None)
+    if node.rejoin:
+        watch_replacements(cluster)
     for machine in list(cluster.machines.values()):
         cluster.start(machine)
     wait_for_leader(cluster)

@@ -51,6 +51,7 @@ from kvdb.simulation.checks.stale_reads import Start
 from kvdb.simulation.engine import count_records
 from kvdb.simulation.filesystem import SimulatedFileSystem
 from kvdb.simulation.machine import BIT_FLIPPED, DATA, Machine
+from kvdb.store.commands import Member
 from kvdb.store.store import Store
 from kvdb.wal.log import WriteAheadLog
 from kvdb.wal.segment import CorruptLog
@@ -89,6 +90,7 @@ class _Seen:
         which the last renewal that this member applied keeps it.
     """
 
+    member_id: int
     life: int = 0
     term: int = 0
     role: Role = Role.FOLLOWER
@@ -122,6 +124,8 @@ class Observer:
     @ivar change_is_pending: returns whether a membership change is in progress.
     @ivar starts: the starts of each member, in order.
     @ivar disturbed_at: the moment of the last start or election.
+    @ivar members: the members after the last entry that any member has applied.
+    @ivar _memberships: the members, by the applied index.
     @ivar _most_applied: for each member, the highest index that it has ever applied,
         and how often it had lost power when it last applied that index.
     @ivar _read_requests: by the context of each request for the read index, the highest
@@ -135,6 +139,7 @@ class Observer:
     outages: Outages
     starts: dict[int, list[Start]] = field(factory=dict)
     disturbed_at: Moment = NO_MOMENT
+    members: Sequence[Member] = ()
     _seen: dict[int, _Seen] = field(factory=dict)
     _leaders: dict[int, tuple[int, int]] = field(factory=dict)
     _entries: dict[Place, tuple[int, EntryType, int]] = field(factory=dict)
@@ -142,7 +147,9 @@ class Observer:
     _committed_in: dict[int, int] = field(factory=dict)
     _last_committed: int = 0
     _states: dict[int, tuple[Any, ...]] = field(factory=dict)
+    _memberships: dict[int, Sequence[Member]] = field(factory=dict)
     _most_applied: dict[int, tuple[int, int]] = field(factory=dict)
+    _last_applied: int = 0
     _compacted: int = 0
     _read_requests: dict[bytes, tuple[int, int]] = field(factory=dict)
 
@@ -191,7 +198,7 @@ class Observer:
                 self.counts["proposals carried over"] += requeued - seen.requeued
                 seen.requeued = requeued
         if core.role is Role.LEADER:
-            own = core.tracker.progress.get(machine.node_id)
+            own = core.tracker.progress.get(machine.member_id)
             if own is not None and own.match > seen.acknowledged:
                 seen.acknowledged = own.match
 
@@ -257,6 +264,11 @@ class Observer:
         """The data of `machine` are lost: drop its state."""
         self._seen.pop(machine.node_id, None)
 
+    def members_known_to(self, machine: Machine) -> Sequence[Member]:
+        """The members in the store of `machine` when it last ran; none if unknown."""
+        seen = self._seen.get(machine.node_id)
+        return self._memberships.get(seen.applied, ()) if seen else ()
+
     # A new life.
 
     def _begin(self, machine: Machine, node: Node) -> _Seen:
@@ -266,23 +278,28 @@ class Observer:
         first = log.first_index()
         terms = [log.term(index) for index in range(first, log.last_index() + 1)]
         old = self._seen.get(machine.node_id)
-        seen = _Seen(machine.lives, log.hard_state.term, Role.FOLLOWER)
+        seen = _Seen(
+            machine.member_id, machine.lives, log.hard_state.term, Role.FOLLOWER
+        )
         seen.applied = node.replica.store.applied_index
         seen.revision = node.replica.store.revision
         seen.committed = node.pump.raw_node.raft.log.committed
         seen.first, seen.terms = first, terms
-        if old is not None:
+        if old is not None and old.member_id == seen.member_id:
             self._compare_lives(machine, old, seen, log.hard_state)
         for index in range(first, log.last_index() + 1):
             self._register(machine.node_id, log, index)
         self._check_committed(machine.node_id, seen, first, seen.committed)
         self._seen[machine.node_id] = seen
         self.disturbed_at = self.chronicle.moment()
-        self._note_start(machine, seen.committed)
+        has_other_data = old is None or old.member_id != seen.member_id
+        self._note_start(machine, seen.committed, has_other_data)
         self._look_at_leases(machine, node.replica.store, seen)
         return seen
 
-    def _note_start(self, machine: Machine, committed: int) -> None:
+    def _note_start(
+        self, machine: Machine, committed: int, has_other_data: bool
+    ) -> None:
         # States are known only at the indexes at which a member ended a slice.
         known = max((index for index in self._states if index <= committed), default=0)
         _, boots = self._most_applied.get(machine.node_id, (0, machine.boots))
@@ -293,6 +310,10 @@ class Observer:
             may_go_back_from=machine.timeline.now + patience,
             after_power_loss=boots != machine.boots,
         )
+        if has_other_data and machine.node_settings.rejoin:
+            # It cannot know what was answered at its address before.
+            start.may_go_back_from, start.after_power_loss = start.at, True
+            self._most_applied.pop(machine.node_id, None)
         self.starts.setdefault(machine.node_id, []).append(start)
 
     def _compare_lives(
@@ -376,7 +397,7 @@ class Observer:
             raise
         state = log.hard_state
         log.close()
-        if state.term <= term and (state.term, state.vote) != (term, machine.node_id):
+        if state.term <= term and (state.term, state.vote) != (term, machine.member_id):
             raise Violation(
                 f"member {machine.node_id} {what} in term {term}, but its disk has"
                 f" term {state.term} with a vote for {state.vote}"
@@ -495,13 +516,17 @@ class Observer:
                 f"member {name} applied {store.applied_index}, committed is"
                 f" {self._last_committed}"
             )
+        members = self._memberships[store.applied_index] = tuple(store.members.values())
+        if store.applied_index > self._last_applied:
+            self._last_applied, self.members = store.applied_index, members
         state = (
             store.applied_term,
             store.revision,
             store.compacted_revision,
             store.conf_state,
-            tuple(store.members.values()),
+            members,
             tuple(sorted(store.removed)),
+            dict(store.replacements),
         )
         known = self._states.setdefault(store.applied_index, state)
         if known != state:

@@ -1,0 +1,361 @@
+"""Members with `--rejoin` lose their data, at chosen moments and in chosen ways."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from itertools import count
+from random import Random
+
+import pytest
+from attrs import evolve
+
+from kvdb.common.key_range import ALL_KEYS
+from kvdb.node.members.member_upkeep import MemberUpkeep
+from kvdb.node.members.replacements import MAX_REPLACEMENTS
+from kvdb.simulation.checks.replacements import unfinished_replacement
+from kvdb.simulation.crossings import COPY_HOST
+from kvdb.simulation.machine import (
+    BAD_READS,
+    BIT_FLIPPED,
+    CORRUPT_STORE,
+    DATA,
+    ROLLED_BACK,
+    STORE,
+    address,
+)
+from kvdb.simulation.rejoins import MAX_DISK_OPERATIONS, STEPS, after_step, wipe
+from kvdb.simulation.run import run
+from kvdb.simulation.swarm import draw_case
+from kvdb.store.engine.memory import CORRUPT_BLOCK
+from kvdb.store.membership.replacements import SERIES_SECONDS
+from kvdb.wal.aside import own_copies
+from tests.simulation.stable import cluster_of
+
+pytestmark = [pytest.mark.slow, pytest.mark.no_cover, pytest.mark.logs_errors]
+
+PATIENCE = 30.0
+"""The virtual seconds within which replacements must be finished."""
+
+QUIET_SECONDS = 8.0
+"""Several times the virtual seconds that a removal takes if it is allowed."""
+
+
+class Site:
+    """A cluster with `--rejoin`, and the keys whose writes it has acknowledged."""
+
+    def __init__(self, size=3, seed=1, **settings):
+        self.cluster, self.leader = cluster_of(seed, size, rejoin=True, **settings)
+        self.followers = [m for m in self.cluster.up() if m is not self.leader]
+        self.acknowledged = set()
+        self._numbers = count()
+        assert self.write()
+        self.wait(0.5)
+
+    def write(self, value="1"):
+        key = f"/{next(self._numbers)}"
+        if is_done := self.cluster.operator.status_of("PUT", key, value) == 204:
+            self.acknowledged.add(key.encode())
+        return is_done
+
+    def wait(self, seconds):
+        self.cluster.run(self.cluster.timeline.now + seconds)
+
+    def until(self, condition):
+        self.cluster.run_until(condition, PATIENCE)
+        assert condition()
+
+    def wipe(self, machine, directory=DATA):
+        wipe(self.cluster, machine, directory)
+        self.cluster.start(machine)
+
+    def damage_store(self, machine):
+        machine.excuse(CORRUPT_STORE)
+        machine.memory.current.damage.found(CORRUPT_BLOCK)
+
+    def flip_bit(self, machine):
+        machine.lose_power()
+        path = min(one for one in machine.filesystem.durable() if "/log/log-" in one)
+        machine.filesystem.flip_bit(path, 200, 0)
+        machine.excuse(BIT_FLIPPED)
+        self.cluster.start(machine)
+
+    def roll_back(self, machine):
+        machine.lose_power()
+        copy = machine.copy_disk()
+        self.cluster.start(machine)
+        self.wait(3.0)
+        machine.lose_power()
+        machine.put_back(copy)
+        machine.excuse(ROLLED_BACK)
+        self.cluster.observer.forget(machine)
+        self.cluster.start(machine)
+
+    def set_option(self, machine, *, rejoin):
+        """Change what the running member on `machine` does as the leader."""
+        machine.node.pump.settings = evolve(machine.node_settings, rejoin=rejoin)
+
+    @property
+    def ids(self):
+        return [member.id for member in self.cluster.observer.members]
+
+    def has_all_writes(self, machine):
+        keys = {key for key, _ in machine.node.store.range(ALL_KEYS, 1000)}
+        return self.acknowledged <= keys
+
+    def assert_heals(self, replacements, voters=3):
+        """Keep writing until the cluster is whole again, and check each member."""
+        cluster = self.cluster
+        deadline = cluster.timeline.now + PATIENCE
+        while why := unfinished_replacement(cluster) or len(cluster.voters()) < voters:
+            assert cluster.timeline.now < deadline, why
+            self.write()
+            self.wait(0.4)
+        self.until(lambda: len(cluster.up()) == len(self.ids))
+        self.until(lambda: all(map(self.has_all_writes, cluster.up())))
+        assert len(cluster.voters()) == voters
+        assert cluster.counts["replacements by --rejoin"] == replacements
+
+    def assert_waits(self, machine, why):
+        """Check that nobody is removed, and that `machine` says `why` it waits."""
+        before = self.ids
+        self.wait(QUIET_SECONDS)
+        assert self.ids == before
+        assert why in machine.service.progress()
+        assert not own_copies(machine.filesystem, DATA)
+
+
+LOSSES = (Site.wipe, Site.damage_store, Site.flip_bit, Site.roll_back)
+
+
+def test_random_runs():
+    counts = Counter()
+    for seed in (60, 67):
+        report = run(draw_case(seed, 20.0))
+        assert report.violation is None, f"seed {seed}: {report.violation}"
+        counts += report.counts
+    assert counts["replacements by --rejoin"] >= 3
+
+
+@pytest.mark.parametrize("lose", LOSSES)
+def test_the_leader_is_replaced(lose):
+    site = Site()
+    lose(site, site.leader)
+    site.assert_heals(replacements=1)
+    assert site.leader.member_id == 4
+
+
+@pytest.mark.parametrize("victim", ["member", "leader"])
+@pytest.mark.parametrize(("number", "step"), list(enumerate(STEPS)))
+def test_a_crash_after_each_step(number, step, victim):
+    site = Site(seed=number)
+    cluster, crashed = site.cluster, []
+
+    def crash(replaced):
+        machine = replaced if victim == "member" else cluster.leader()
+        machine.lose_power()
+        cluster.start_later(machine, 1.0)
+        crashed.append(machine)
+
+    after_step(cluster, step, crash)
+    LOSSES[(number + (victim == "leader")) % len(LOSSES)](site, site.followers[0])
+    site.until(lambda: crashed)
+    site.assert_heals(replacements=1)
+
+
+def test_a_loss_of_power_in_each_disk_operation_until_the_successor_runs():
+    for operations in range(1, MAX_DISK_OPERATIONS + 1):
+        site = Site()
+        cluster, machine = site.cluster, site.followers[0]
+        interrupt = partial(
+            cluster.lose_power_in_a_write, operations=operations, random=Random(0)
+        )
+        after_step(cluster, "the addition", interrupt)
+        site.flip_bit(machine)
+        site.until(lambda one=machine: one.boots == 2 or one.node)
+        if machine.boots == 1:
+            break
+        site.assert_heals(replacements=1)
+    assert 10 < operations < MAX_DISK_OPERATIONS
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (Site.wipe, Site.wipe),
+        (Site.flip_bit, Site.damage_store),
+        (Site.wipe, Site.flip_bit),
+    ],
+)
+def test_nothing_is_touched_when_a_majority_has_lost_its_data(first, second):
+    site = Site()
+    survivor, (one, other) = site.leader, site.followers
+    identity, log = survivor.node.identity, survivor.node.replica.log
+    span = log.first_index(), log.last_index() + 1, 1 << 20
+    entries = list(log.entries(*span))
+    one.kill()
+    second(site, other)
+    site.wait(0.5)  # the leader learns of a damaged store from the next report
+    first(site, one)
+    site.wait(QUIET_SECONDS)
+    assert site.has_all_writes(survivor)
+    survivor.lose_power()
+    site.cluster.start(survivor)
+    site.wait(QUIET_SECONDS)
+    assert site.ids == [1, 2, 3]
+    # Without a leader, it cannot tell again that its last entries are committed.
+    assert list(survivor.node.replica.log.entries(*span)) == entries
+    assert survivor.node.identity.instance_id == identity.instance_id
+    for machine in site.cluster.machines.values():
+        assert not own_copies(machine.filesystem, DATA)
+    assert "which is no majority" in one.service.progress()
+    assert "--recover" in one.service.progress()
+
+
+def test_no_data_is_moved_if_a_second_loss_is_noticed_after_the_removal():
+    site = Site()
+    survivor, (silent, damaged) = site.leader, site.followers
+    silent.lose_power()  # the leader counts on it until its connection times out
+    site.damage_store(damaged)
+    site.until(lambda: len(site.ids) == 2)
+    site.flip_bit(silent)
+    site.assert_waits(silent, "--recover")
+    assert site.has_all_writes(survivor)
+    assert not own_copies(damaged.filesystem, DATA)
+
+
+def test_the_majority_is_checked_again_as_the_removal_enters_the_log():
+    site = Site()
+    lost, other = site.followers
+
+    def delay_the_meeting(_):
+        lost.reactor.pause()
+        site.damage_store(other)
+        site.cluster.timeline.after(1.5, lost.reactor.resume)
+
+    after_step(site.cluster, "the request", delay_the_meeting)
+    site.wipe(lost)
+    site.assert_waits(lost, "which is no majority")
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_an_empty_copy_elsewhere_displaces_no_member(is_silent):
+    site = Site()
+    original = site.followers[0]
+    copy = evolve(original, service=None, excuses={}, observe=lambda _: None)
+    copy.memory = type(original.memory)(on_read=lambda count: None)
+    copy.reactor.host = COPY_HOST
+    if is_silent:
+        original.kill()
+    copy.start()
+    site.assert_waits(copy, "does not find the process that asks")
+    site.cluster.start(original)
+    site.assert_heals(replacements=0)
+
+
+def test_the_data_of_another_cluster_stays_in_place():
+    site, stranger = Site(), Site(seed=2)
+    machine = site.followers[0]
+    foreign = stranger.cluster.machines[machine.node_id]
+    for one in (machine, foreign):
+        one.lose_power()
+    machine.put_back(foreign.copy_disk())
+    machine.observe = lambda _: None  # the observer knows only its own cluster
+    site.flip_bit(machine)
+    reasons = []
+    machine.ended = lambda _, why, status: reasons.append(why)
+    site.wait(QUIET_SECONDS)
+    assert site.ids == [1, 2, 3]
+    assert len(reasons) == 1 and "is corrupt" in reasons[0]
+    assert not own_copies(machine.filesystem, DATA)
+
+
+def test_a_bad_read_that_passes_replaces_nobody():
+    site = Site(recent_bytes=1)  # the leader reads earlier entries from its disk
+    cluster, leader, behind = site.cluster, site.leader, site.followers[0]
+    behind.kill()
+    assert site.write("x" * 20_000) and site.write()
+    leader.excuse(BAD_READS)
+    leader.filesystem.bad_reads = 1
+    cluster.start(behind)
+    site.until(lambda: not leader.is_up)
+    site.assert_heals(replacements=0)
+
+
+def test_replacements_are_bounded_and_then_raise_an_alarm():
+    site = Site()
+    machine = site.followers[0]
+    for number in range(1, MAX_REPLACEMENTS + 1):
+        site.wipe(machine)
+        site.assert_heals(replacements=number)
+    assert not site.leader.node.alarms()
+    site.wipe(machine)
+    site.assert_waits(machine, f"replaced {MAX_REPLACEMENTS} times in a row")
+    [alarm] = site.leader.node.status().alarms
+    assert address(machine.node_id) in alarm
+    for one in site.cluster.machines.values():
+        one.clock_error += SERIES_SECONDS
+    site.assert_heals(replacements=MAX_REPLACEMENTS + 1)
+    assert not site.leader.node.alarms()
+
+
+def test_a_replica_stays_a_replica():
+    site = Site()
+    site.cluster.operator.add(as_replica=True)
+    replica = site.cluster.machines[4]
+    site.until(lambda: replica.node and site.cluster.may_lose_data(4))
+    site.wipe(replica, f"{DATA}/log")
+    site.assert_heals(replacements=1)
+    assert replica.node.store.members[5].replica
+
+
+@pytest.mark.parametrize("directory", [None, DATA, STORE])
+def test_a_member_that_an_operator_removed_stays_removed(directory):
+    site = Site(size=4)
+    cluster, machine = site.cluster, site.followers[0]
+    cluster.operator.remove(machine.node_id)
+    site.until(lambda: machine.node_id in cluster.left)
+    remaining, statuses = site.ids, []
+    machine.ended = lambda _, why, status: statuses.append(status)
+    if directory:
+        wipe(cluster, machine, directory)
+    machine.start()
+    site.wait(QUIET_SECONDS)
+    assert site.ids == remaining and len(remaining) == 3
+    assert statuses == [0]
+    assert not own_copies(machine.filesystem, DATA)
+
+
+def test_a_leader_without_the_option_replaces_nobody():
+    site = Site()
+    lost, other = site.followers
+    site.set_option(site.leader, rejoin=False)
+    site.wipe(lost)
+    site.assert_waits(lost, "runs without --rejoin")
+    site.cluster.operator.transfer(other.node_id, via=site.leader.node_id)
+    site.assert_heals(replacements=1)
+
+
+def test_a_leader_without_the_option_finishes_a_replacement():
+    site = Site()
+    step = "the proposal of the removal"
+    after_step(site.cluster, step, lambda _: site.set_option(site.leader, rejoin=False))
+    site.wipe(site.followers[0])
+    site.assert_heals(replacements=1)
+    assert not site.cluster.leader().node.pump.settings.rejoin
+
+
+def test_nobody_is_replaced_until_the_upgrade_is_recorded(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(MemberUpkeep, "_record_upgrade", lambda self: None)
+        site = Site()
+        site.wipe(site.followers[0])
+        site.assert_waits(site.followers[0], "until all members are upgraded")
+    site.assert_heals(replacements=1)
+
+
+def test_two_of_five_members_are_replaced_one_after_the_other():
+    site = Site(size=5)
+    for machine in site.followers[:2]:
+        site.wipe(machine)
+    site.assert_heals(replacements=2, voters=5)
