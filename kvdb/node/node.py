@@ -75,7 +75,7 @@ from kvdb.node.storage.snapshots import Incoming, Snapshots
 from kvdb.node.timestamps import time_ms_of
 from kvdb.node.watches import Watches
 from kvdb.peer.handshake import Hello, MemberIdentity, Refusal, RefusalCode
-from kvdb.peer.rejoining import RejoinRequest, Verdict
+from kvdb.peer.rejoining import RejoinRequest, Ruling, Verdict
 from kvdb.peer.report import MemberReport
 from kvdb.peer.snapshots import SnapshotRefused
 from kvdb.raft.messages import NO_NODE, Entry, Message
@@ -666,6 +666,8 @@ class Node(PumpObserver):
 
     def rule_on(self, request: RejoinRequest) -> Verdict:
         """Return the verdict on the data directory of a process with `--rejoin`."""
+        if self._lost_members.judge(request.identity, self.identity):
+            return Verdict(Ruling.AS_USUAL)  # a lost member never rejoins
         return self.replacements.respond(request)
 
     def known_instance(self, node_id: int) -> int:
@@ -760,7 +762,7 @@ class Node(PumpObserver):
             if refusal.code is RefusalCode.ROLLED_BACK:
                 # Remember the rollback, because the peers could no longer detect it
                 # after many restarts.
-                self._update_log_identity(diverged=True)
+                self._update_log_identity(diverged=True, is_older_copy=True)
             self.stop(refusal.text, 1)
 
     def cluster_learned(self, cluster_id: int) -> None:

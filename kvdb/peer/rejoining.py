@@ -21,6 +21,7 @@ from typing import Final
 
 from attrs import frozen
 
+from kvdb.common.manual import manual_page
 from kvdb.peer.addresses import parse_peer_url
 from kvdb.peer.framing import Frame, FrameType, ProtocolError
 from kvdb.peer.handshake import (
@@ -35,6 +36,13 @@ from kvdb.wal.starts import NO_INSTANCE, decode_starts, encode_starts
 
 _REQUEST: Final = struct.Struct(">QQQQQ??H")
 _VERDICT: Final = struct.Struct(">B?HH")
+
+WAYS_OUT: Final = (
+    "If no majority of the voters has its data any more, recover the cluster from a"
+    " member that has (kvdbctl apply --recover), or rescue what can be read (kvdbctl"
+    f" recover): see {manual_page('guides/restore.md')}"
+)
+"""What the operator of a member that waits for its replacement may have to do."""
 
 _ASKS_FOR_NOTHING: Final = Refusal(
     RefusalCode.OTHER, "the process there does not ask to be replaced"

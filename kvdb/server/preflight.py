@@ -255,8 +255,8 @@ def _check_directory(path: str, owner: tuple[int, int], *, rejoin: bool) -> None
     directory = Path(path) / "log"
     missing = [one for one in (directory, *directory.parents) if not one.exists()]
     try:
-        goes_on_moving = rejoin and is_split_by_member(RealDirectories(), path)
-        if not goes_on_moving and (why := why_unusable(RealDirectories(), path)):
+        resumes_move = rejoin and is_split_by_member(RealDirectories(), path)
+        if not resumes_move and (why := why_unusable(RealDirectories(), path)):
             raise StartupError(f"--data-dir: {why}")
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if owner != NO_OWNER:

@@ -5,7 +5,7 @@ The tree of services, which creates and connects all parts of a member.
 
     Kvdb                 starts its children in order, stops them in reverse
       Security           certificates, keys, the access file
-      RejoinService      with --rejoin: whether the data is used, or makes way
+      RejoinService      with --rejoin: whether the data is used, or moved aside
       LogService         the lock of the data directory, the Raft log
       JoinService        the wait for an id, if the member must learn it
       AuditService       the file of the audit log
@@ -102,6 +102,7 @@ from kvdb.server.systemd import (
     watchdog_seconds,
 )
 from kvdb.store.engine.base import EngineError
+from kvdb.store.membership.peer_urls import is_same_place
 from kvdb.store.store import StoreFormatError
 from kvdb.tls.reload import InvalidFile
 from kvdb.wal.filesystem import CannotRead, DirectoryInUse, DiskFull, SyncFailed
@@ -203,6 +204,7 @@ class NodeService(Service):
         }
         url = urls.get(own.node_id, self._settings.peer_url)
         self.peer_url = url
+        self._check_not_swapped(url)
         for warning in self._option_warnings(url, urls):
             log.warn("WARNING: {warning}", warning=warning)
         identity = MemberIdentity(
@@ -294,6 +296,16 @@ class NodeService(Service):
             self._rejoiner.start()
         self.peers.startService()
         node.start()
+
+    def _check_not_swapped(self, url: str) -> None:
+        """With `--rejoin`, refuse data whose `url` is that of another listed member."""
+        settings = self._settings
+        others = settings.other_peer_urls
+        if settings.node.rejoin and any(is_same_place(url, one) for one in others):
+            raise StartupError(
+                f"{settings.data_dir} holds the data of the member at {url}, not of the"
+                f" one at {settings.peer_url}: use another --data-dir"
+            )
 
     def _option_warnings(self, url: str, urls: dict[int, str]) -> Iterator[str]:
         """Warn of options that differ from the peer URLs in the member's data."""

@@ -192,6 +192,14 @@ class LogService(Service):
             evolve(self.identity, cluster_id=cluster_id, node_id=node_id)
         )
 
+    def mark_as_older_copy(self) -> None:
+        """Record durably that the open log lacks what its member has acknowledged."""
+        assert self.log is not None, "the log is not open"
+        if not self.identity.diverged:
+            self.log.set_identity(
+                evolve(self.identity, diverged=True, is_older_copy=True)
+            )
+
     def _count_start(self, opened: WriteAheadLog, identity: WalIdentity) -> None:
         """
         Add this start to the log's start history, before any peer learns of it.  Peers

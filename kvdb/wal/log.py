@@ -86,6 +86,7 @@ _VERSION_FIELD: Final = 3
 _REMOVED: Final = 1
 _DIVERGED: Final = 2
 _INSTALLING: Final = 4
+_OLDER_COPY: Final = 8
 _HARD_STATE = struct.Struct(">QQQ")
 
 MARK_RECORD: Final = struct.Struct(">QQB")
@@ -114,6 +115,8 @@ class WalIdentity:
     @ivar installing: a snapshot is replacing the store, which may be ahead of this log.
     @ivar is_format_1: the log is still written in format 1, which does not record
         process starts, so that the release that created it can read it.
+    @ivar is_older_copy: the reason for `diverged` is that the data is an older copy,
+        which `--rejoin` may replace.
     """
 
     cluster_id: int
@@ -124,6 +127,7 @@ class WalIdentity:
     starts: Starts = Starts()
     installing: bool = False
     is_format_1: bool = False
+    is_older_copy: bool = False
 
 
 @define(slots=True, eq=False)
@@ -645,6 +649,7 @@ def _decode_identity(body: bytes, version: int) -> WalIdentity:
         starts=starts,
         installing=bool(end & _INSTALLING),
         is_format_1=version == 1,
+        is_older_copy=bool(end & _OLDER_COPY),
     )
 
 
@@ -656,7 +661,8 @@ def _encode_identity(identity: WalIdentity) -> bytes:
         1 if identity.is_format_1 else LOG_FORMAT,
         _REMOVED * identity.removed
         | _DIVERGED * identity.diverged
-        | _INSTALLING * identity.installing,
+        | _INSTALLING * identity.installing
+        | _OLDER_COPY * identity.is_older_copy,
     )
     if not identity.is_format_1:
         body += encode_starts(identity.starts)

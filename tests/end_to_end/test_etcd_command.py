@@ -108,6 +108,25 @@ def test_members_join_as_etcdctl_says_also_after_a_removal(link):
     assert link.etcdctl(clients[2], "get", "newest") == "newest\nm2\n"
 
 
+def test_an_emptied_member_rejoins_with_the_same_flags(link):
+    clients, peers = urls(3), urls(3)
+    cluster = ",".join(f"m{number}={url}" for number, url in enumerate(peers))
+
+    def start(number):
+        flags = f"--name=m{number}", f"--initial-cluster={cluster}"
+        where = listening(clients[number], peers[number])
+        return link.start(*where, *flags, KVDB_REJOIN="true")
+
+    members = [start(number) for number in range(3)]
+    for member in members:
+        member.wait_ready()
+    link.etcdctl(clients[2], "put", "key", "value")
+    members[2].stop()
+    shutil.rmtree(link.directory / "m2.etcd")
+    assert "as member 4" in start(2).wait_ready().log
+    assert link.etcdctl(clients[2], "get", "key") == "key\nvalue\n"
+
+
 def test_a_learner_joins_in_the_steps_of_kubeadm(link):
     clients, peers = urls(2), urls(2)
     cluster = f"--initial-cluster=m0={peers[0]}"

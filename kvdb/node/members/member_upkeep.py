@@ -177,7 +177,9 @@ class MemberUpkeep(PumpObserver):
         # Only a leader knows this for certain.  A late addition could bring back a
         # successor that an operator has removed.
         if not self.pump.leading or self.pump.store.replacements[node].successor:
-            raise MembershipRefused("another leader or an operator sees to it")
+            raise MembershipRefused(
+                "it has a successor, or this member no longer leads"
+            )
         return 0
 
     def _record_upgrade(self) -> None:

@@ -39,7 +39,7 @@ from kvdb.node.members.capabilities import NOT_UPGRADED
 from kvdb.node.members.membership import Membership
 from kvdb.node.members.refused_members import RefusedMembers
 from kvdb.node.timestamps import time_ms_of
-from kvdb.peer.rejoining import RejoinRequest, Ruling, Verdict
+from kvdb.peer.rejoining import WAYS_OUT, RejoinRequest, Ruling, Verdict
 from kvdb.raft.messages import NO_NODE, ConfChangeType
 from kvdb.store.commands import Member
 from kvdb.store.membership.member_rules import can_commit
@@ -74,7 +74,7 @@ class Replacements:
     @ivar removed: called with a member whose removal this leader has proposed, and with
         whether the removal is known to have been applied.
     @ivar _failure: the ticket of the last request that failed here, and the reason.
-    @ivar _worn_out: the members that have asked for one replacement too many.
+    @ivar _members_over_bound: the members that have asked for one replacement too many.
     """
 
     membership: Membership
@@ -85,7 +85,7 @@ class Replacements:
     removed: Callable[[Member, bool], None]
     _is_replacing: bool = False
     _failure: tuple[int, str] = (0, "")
-    _worn_out: set[int] = field(factory=set)
+    _members_over_bound: set[int] = field(factory=set)
 
     def respond(self, request: RejoinRequest) -> Verdict:
         """Rule on `request`, and begin the replacement that it asks for if allowed."""
@@ -112,8 +112,10 @@ class Replacements:
         if not (pump.running and store.members) or has_lost_own_data:
             return Ruling.UNKNOWN
         is_ours = own.cluster_id == store.cluster_id
-        if request.is_removed and is_ours and own.node_id not in store.removed:
-            return Ruling.UNKNOWN  # this member has yet to apply the removal
+        if request.is_removed and not (is_ours and own.node_id in store.removed):
+            # Any other ruling would keep the process down for good, and this member
+            # does not know why it was removed.
+            return Ruling.UNKNOWN
         if (
             own.node_id in store.members
             and self.admission.known_instance(own.node_id) == own.instance_id
@@ -145,14 +147,16 @@ class Replacements:
 
     def _consider(self, request: RejoinRequest, member: Member) -> str:
         """Replace the lost `member` if that is allowed; return what it waits for."""
-        why = self._obstacle(member)
-        if why is None:
-            if self.membership.pump.leading and request.ticket:
+        pump, why = self.membership.pump, self._obstacle(member)
+        if why is None and not pump.leading:
+            why = f"the leader, member {pump.leader}, decides, and its status says more"
+        elif why is None:
+            if request.ticket:
                 Deferred.fromCoroutine(self._replace(member, request))
             ticket, failure = self._failure
             why = failure if ticket and ticket == request.ticket else _IN_PROGRESS
-        if self._is_worn_out(member):
-            self._worn_out.add(member.id)
+        if self._is_over_bound(member):
+            self._members_over_bound.add(member.id)
         self.refused_members.note(member.id, f"has lost its data, and waits: {why}")
         return why
 
@@ -163,8 +167,8 @@ class Replacements:
         others = {node for node in voters - {member.id} if self._is_undamaged(node)}
         if not can_commit(voters, others):
             return (
-                f"only {len(others)} of the {len(voters)} voters are known to have"
-                " their data, which is no majority"
+                f"intact data is known on {len(others)} of {len(voters)} voters, which"
+                f" is no majority.  {WAYS_OUT}"
             )
         if pump.leader == NO_NODE:
             return "there is no leader"
@@ -172,11 +176,14 @@ class Replacements:
             return f"the leader, member {pump.node_id}, runs without --rejoin"
         if store.known_version < REJOIN_VERSION:
             return f"--rejoin is {NOT_UPGRADED}"
-        if self._is_worn_out(member):
+        if self._is_over_bound(member):
             return f"it was replaced {MAX_REPLACEMENTS} times in a row already"
         for one in store.replacements.values():
             if one.successor != member.id and not self._has_settled(one.successor):
-                return f"the member at {one.url} is being replaced first"
+                return (
+                    f"the member at {one.url} is being replaced first.  If it does not"
+                    " come back, remove it (kvdbctl member remove)"
+                )
         return None
 
     def _is_undamaged(self, node: int) -> bool:
@@ -188,7 +195,7 @@ class Replacements:
             and _DAMAGES.isdisjoint(from_bits(found[1].conditions))
         )
 
-    def _is_worn_out(self, member: Member) -> bool:
+    def _is_over_bound(self, member: Member) -> bool:
         earlier = self.membership.store.replacements
         return replacement_of(member, self._now_ms(), earlier).count > MAX_REPLACEMENTS
 
@@ -254,14 +261,14 @@ class Replacements:
     def alarms(self) -> Iterator[str]:
         """Yield an alarm for each member that has lost its data too often."""
         members = self.membership.store.members
-        self._worn_out &= members.keys()
-        for node in sorted(self._worn_out):
+        self._members_over_bound &= members.keys()
+        for node in sorted(self._members_over_bound):
             if not self._is_undamaged(node):
                 yield (
                     f"member {node} at {members[node].url} has lost its data again"
-                    f" after {MAX_REPLACEMENTS} replacements in a row, and is not"
-                    " replaced for a day: check its disk, then run kvdbctl member"
-                    f" replace {node}"
+                    f" after {MAX_REPLACEMENTS} replacements in a row, and waits"
+                    " until a day after the last one: check its disk, then run kvdbctl"
+                    f" member replace {node}"
                 )
 
     def warnings(self) -> Iterator[str]:

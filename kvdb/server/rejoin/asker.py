@@ -3,7 +3,7 @@ Puts a process's request to the members in its `--cluster`, and weighs their ver
 
 Rule: the leader's verdict counts, with one exception.  Any member may know of a loss
 that the leader has not seen, so a process that has not yet asked to be replaced
-believes that member, and then asks.
+believes that member, and repeats its request with a ticket.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from attrs import define, field
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from kvdb.common.manual import manual_page
 from kvdb.peer.exchanges import Exchanges
 from kvdb.peer.rejoining import (
+    WAYS_OUT,
     RejoinRequest,
     Ruling,
     Verdict,
@@ -28,13 +28,6 @@ from kvdb.store.membership.peer_urls import is_same_place
 
 ASK_SECONDS: Final = 0.5
 """The pause between two requests of a process that waits for its replacement."""
-
-WAYS_OUT: Final = (
-    "If no majority of the voters has its data any more, recover the cluster from a"
-    " member that has (kvdbctl apply --recover), or rescue what can be read (kvdbctl"
-    f" recover): see {manual_page('guides/restore.md')}"
-)
-"""What the operator of a member that waits for its replacement may have to do."""
 
 
 @define(slots=True, eq=False)
@@ -116,7 +109,10 @@ class _Poll:
                 f"{url}: {one.text if one and one.text else 'it cannot tell'}"
                 for url, one in self._verdicts.items()
             ]
-            text = f"no member in --cluster gives a verdict ({'; '.join(whys)})"
+            text = (
+                "the members in --cluster are down, lack data themselves, or run a"
+                f" release before 0.6.0 ({'; '.join(whys)}).  {WAYS_OUT}"
+            )
             return Verdict(Ruling.UNKNOWN, text)
         highest = max(known, key=lambda one: (one.ruling, one.is_from_leader))
         if highest.ruling is Ruling.LOST and not self._request.ticket:

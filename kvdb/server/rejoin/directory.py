@@ -89,5 +89,8 @@ def describe_corrupt(
     ):
         identity = salvaged.identity or identity
     of_store = InstanceFile(filesystem, f"{data_dir}/store").instance_id()
+    if not identity.node_id:
+        identity = _NO_IDENTITY  # a log without a member holds nothing to protect
     request = describe(url, identity, has_data=True, store_instance_id=of_store)
-    return request if request.instance_ids and not identity.diverged else None
+    has_diverged = identity.diverged and not identity.is_older_copy
+    return request if request.instance_ids and not has_diverged else None

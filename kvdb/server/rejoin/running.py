@@ -29,7 +29,8 @@ from kvdb.peer.rejoining import Ruling
 from kvdb.server.config.settings import Settings
 from kvdb.server.host import Host
 from kvdb.server.rejoin import directory
-from kvdb.server.rejoin.asker import ASK_SECONDS, WAYS_OUT, Asker
+from kvdb.server.rejoin.asker import ASK_SECONDS, Asker
+from kvdb.store.membership.peer_urls import is_same_place
 from kvdb.store.releases import REJOIN_VERSION
 from kvdb.wal import aside
 from kvdb.wal.segment import CorruptLog
@@ -89,7 +90,10 @@ class Rejoiner:
             self._work.cancel()
 
     def node_stopped(self, why: str, status: int) -> None:
-        """End the process of a node that has stopped by itself, after asking if due."""
+        """
+        End the process of a node that has stopped by itself.  After a removal or a loss
+        of data, first ask the cluster whether it replaces the member.
+        """
         if self._is_ending:
             return
         self.stop()
@@ -151,11 +155,7 @@ class Rejoiner:
         verdict = await self._asker.ask(node.rejoin_request)
         if verdict.ruling is Ruling.LOST and verdict.text != self._waiting_for:
             self._waiting_for = verdict.text
-            log.warn(
-                "this member waits to be replaced (--rejoin): {why}.  {ways_out}",
-                why=verdict.text,
-                ways_out=WAYS_OUT,
-            )
+            log.warn("this member waits to be replaced: {why}", why=verdict.text)
         return verdict.ruling
 
     def _delete_copies_if_due(self) -> None:
@@ -164,9 +164,10 @@ class Rejoiner:
             return
         node = self._node
         own = node.store.members.get(node.identity.node_id)
-        # Otherwise it is of another cluster, and the copy may be all that is left.
+        # In a cluster that has replaced nobody at this URL, such as a recovered one,
+        # the copy is of another cluster, and may be all that is left of it.
         is_successor = own is not None and any(
-            one.successor == own.id for one in node.store.replacements.values()
+            is_same_place(one.url, own.url) for one in node.store.replacements.values()
         )
         if (
             own

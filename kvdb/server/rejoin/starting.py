@@ -12,6 +12,7 @@ Rules:
 
 * A directory that opens is used if no member responds, as it is when a whole cluster
   starts.  Should that be wrong, the peers refuse it, and the next start asks again.
+* A directory that any member has called lost is marked, and never used again.
 * Data is moved only on the ruling `JOIN`, and only if the directory is then still the
   one that was described.
 * A process that waits opens its directory again and again, since a volume may be
@@ -33,13 +34,21 @@ from kvdb.peer.addresses import tcp_dial
 from kvdb.peer.exchanges import Exchanges
 from kvdb.peer.framing import Frame, FrameType
 from kvdb.peer.handshake import Refusal, RefusalCode, encode_refusal
-from kvdb.peer.rejoining import RejoinRequest, Ruling, Verdict, own_request_frame
+from kvdb.peer.rejoining import (
+    WAYS_OUT,
+    RejoinRequest,
+    Ruling,
+    Verdict,
+    decode_request,
+    own_request_frame,
+    verdict_frame,
+)
 from kvdb.raft.messages import NO_NODE
 from kvdb.server.config.settings import Settings
 from kvdb.server.host import Host
 from kvdb.server.join_service import listen_at_peer_url
 from kvdb.server.rejoin import directory
-from kvdb.server.rejoin.asker import ASK_SECONDS, WAYS_OUT, Asker
+from kvdb.server.rejoin.asker import ASK_SECONDS, Asker
 from kvdb.server.security import Security
 from kvdb.server.storage_services import LogService, StoreService
 from kvdb.wal import aside
@@ -53,13 +62,11 @@ REOPEN_SECONDS: Final = 30.0
 """The interval at which a process that waits for its replacement opens its data
 directory again, and logs again what it waits for."""
 
-_UNRECORDED: Final = "data alone that the cluster has not recorded for this peer URL"
-_UNREAD: Final = "data alone that has diverged, or whose instance id cannot be read"
 _WAITING: Final = Refusal(RefusalCode.OTHER, "it waits to be replaced (--rejoin)")
 
 
 @frozen(slots=True)
-class _Found:
+class _Directory:
     """
     What a start has found in the data directory.
 
@@ -69,14 +76,14 @@ class _Found:
     """
 
     request: RejoinRequest | None
-    is_excluded: bool = False
+    is_excluded: bool = field(default=False, eq=False)
     error: Exception | None = field(default=None, eq=bool)
 
 
 class RejoinService(Service):
     """
-    The service that opens the log and the store of a member with `--rejoin`, and makes
-    way for a new member if the cluster replaces this one.
+    The service that opens the log and the store of a member with `--rejoin`, and moves
+    them aside if the cluster replaces this one.
 
     @ivar settled: fires once the start can go on, or fails with the reason why it
         cannot.  It is None if there is no cluster to ask.
@@ -140,19 +147,20 @@ class RejoinService(Service):
         self._request = self.waiting_for = None
         await exchanges.close()
         if verdict.ruling is Ruling.JOIN:
-            await self._make_way(found)
+            await self._move_data_aside(found)
         elif found.error is not None:
             if found.request is not None and found.request.is_removed:
                 return  # the usual start ends with status 0, so the member stays down
-            log.warn(
-                "--rejoin leaves {why}", why=_UNRECORDED if found.request else _UNREAD
-            )
+            why = "the cluster has not recorded it for this peer URL"
+            if found.request is None:
+                why = "it has diverged, or its instance id cannot be read"
+            log.warn("--rejoin does not move this data, because {why}", why=why)
             raise found.error
-        # A member that has once made way belongs to a cluster that exists.
+        # A member that has once moved data aside belongs to a cluster that exists.
         elif not aside.own_copies(self._host.filesystem, self._settings.data_dir):
             self._log_service.follow_options()
 
-    async def _open(self) -> _Found:
+    async def _open(self) -> _Directory:
         """Open the log and the store anew, as far as they can be opened."""
         await self._close()
         settings, logs, stores = self._settings, self._log_service, self._store_service
@@ -161,7 +169,7 @@ class RejoinService(Service):
             logs.open(decides_later=True)
             identity = logs.identity
             if identity.node_id == NO_NODE:
-                return _Found(directory.describe(url, identity, has_data=False))
+                return _Directory(directory.describe(url, identity, has_data=False))
             stores.startService()
         except Exception as error:
             if not directory.is_loss(error):
@@ -169,10 +177,10 @@ class RejoinService(Service):
             await self._close()
             filesystem = self._host.filesystem
             request = directory.describe_corrupt(url, filesystem, settings.data_dir)
-            return _Found(request, error=error)
+            return _Directory(request, error=error)
         assert stores.replica is not None, "the store was just opened"
         request = directory.describe_open(url, stores.replica)
-        return _Found(request, identity.removed or identity.diverged)
+        return _Directory(request, identity.removed or identity.diverged)
 
     async def _close(self) -> None:
         for service in (self._store_service, self._log_service):
@@ -182,19 +190,21 @@ class RejoinService(Service):
         if not self.running:
             raise CancelledError
 
-    async def _first_verdict(self, asker: Asker, found: _Found) -> Verdict:
+    async def _first_verdict(self, asker: Asker, found: _Directory) -> Verdict:
         self._request = request = found.request
         if request is None:
             return Verdict(Ruling.AS_USUAL)
         if found.error is not None:
             log.error("{error}", error=found.error)
             return Verdict(Ruling.LOST)
+        if self._log_service.identity.is_older_copy:
+            return Verdict(Ruling.LOST)
         verdict = await asker.ask(request, CHECK_SECONDS if request.has_data else None)
         if verdict.ruling is Ruling.UNKNOWN and not found.is_excluded:
             return Verdict(Ruling.AS_USUAL)
         return verdict
 
-    async def _wait(self, asker: Asker, found: _Found, verdict: Verdict) -> Verdict:
+    async def _wait(self, asker: Asker, found: _Directory, verdict: Verdict) -> Verdict:
         """Ask until the cluster has decided, or for `REOPEN_SECONDS`."""
         reactor = self._host.reactor
         deadline = reactor.seconds() + REOPEN_SECONDS
@@ -202,6 +212,10 @@ class RejoinService(Service):
         while verdict.ruling in (Ruling.UNKNOWN, Ruling.LOST):
             assert self._request is not None, "there is a verdict without a request"
             if verdict.ruling is Ruling.LOST and not self._request.ticket:
+                if found.error is None and self._request.has_data:
+                    # Otherwise a later start, which may reach only members that do not
+                    # know of the loss, would let this directory vote.
+                    self._log_service.mark_as_older_copy()
                 ticket = int.from_bytes(self._host.entropy(8), "big") | 1
                 self._request = evolve(self._request, ticket=ticket)
                 asker.exchanges.listen(self._listen, self._respond)
@@ -219,21 +233,26 @@ class RejoinService(Service):
     def _respond(self, transport: Any, kind: FrameType, body: bytes) -> Frame:
         if kind is FrameType.WHO_ASKS:
             return own_request_frame(self._request)
+        has_data = self._request is not None and self._request.has_data
+        if kind is FrameType.REJOIN and has_data and not decode_request(body).has_data:
+            # This data may be damaged, but it shows that the cluster exists.
+            why = f"the data at {self._settings.peer_url} is damaged too.  {WAYS_OUT}"
+            return verdict_frame(Verdict(Ruling.LOST, why))
         return FrameType.REFUSE, encode_refusal(_WAITING)
 
-    def _report(self, found: _Found, verdict: Verdict) -> None:
+    def _report(self, found: _Directory, verdict: Verdict) -> None:
         assert found.request is not None, "there is a verdict without a request"
         state = "cannot be used" if found.request.has_data else "has no data"
         text = (
             f"{self._settings.data_dir} {state}, so this member waits to be replaced"
-            f" (--rejoin): {verdict.text}.  {WAYS_OUT}"
+            f" (--rejoin): {verdict.text}"
         )
         if text != self.waiting_for:
             self.waiting_for = text
             log.warn("{what}", what=text)
             self._began_waiting()
 
-    async def _make_way(self, found: _Found) -> None:
+    async def _move_data_aside(self, found: _Directory) -> None:
         """Leave the data directory with an open log that awaits the new member's id."""
         assert found.request is not None, "there is a verdict without a request"
         if not (found.request.has_data or found.request.identity.node_id):

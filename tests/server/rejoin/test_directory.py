@@ -1,0 +1,35 @@
+"""Which errors count as a loss of data."""
+
+import pytest
+
+from kvdb.node.storage.replica import ForeignStore
+from kvdb.server.rejoin.directory import is_loss
+from kvdb.store.engine.rocks import _engine_error
+from kvdb.store.store import StoreFormatError
+from kvdb.wal.filesystem import CannotRead
+from kvdb.wal.log import WalFormatError
+
+
+@pytest.mark.parametrize(
+    ("text", "wanted"),
+    [
+        ("Corruption: block checksum mismatch", True),
+        ("IO error: No such file or directory: 000009.sst", True),
+        ("Corruption: IO error: While pread: Input/output error", False),
+        ("IO error: No space left on device", False),
+        ("IO error: While open a file for random read: Permission denied", False),
+        ("IO error: Too many open files", False),
+        ("Corruption: Corrupt or unsupported format_version: 99", False),
+        ("Not implemented: Unsupported compression method", False),
+    ],
+)
+def test_errors_of_the_engine(text, wanted):
+    assert is_loss(_engine_error("store", Exception(text))) is wanted
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [CannotRead, PermissionError, StoreFormatError, WalFormatError, ForeignStore],
+)
+def test_other_errors_wait_for_a_person(kind):
+    assert not is_loss(kind("an error"))
