@@ -30,6 +30,7 @@ from kvdb.deploy.system import running_bin_dir
 from kvdb.deploy.templates import (
     ENV_PATH,
     HOME_DIRECTORIES,
+    REJOIN_OPTION,
     USUAL_BIN_DIR,
     backup_directory,
     check_bin_dir,
@@ -142,6 +143,7 @@ def init(
         machines=machines,
         backup_url=backup_url or "",
         source=source,
+        options={REJOIN_OPTION: True},
     )
     admin = create_cluster(path, record, datetime.now(UTC))
     if len(machines) % 2 == 0:
