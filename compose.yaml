@@ -12,6 +12,8 @@ x-member: &member
   pull_policy: never
   environment:
     KVDB_CLUSTER: http://kvdb1:12379,http://kvdb2:12379,http://kvdb3:12379
+    KVDB_REJOIN: "true"  # a member whose volume is lost or corrupt returns by itself
+  # A member that finds its store corrupt exits, and rejoins at its next start.
   restart: unless-stopped
   stop_grace_period: 1m
 

@@ -1,31 +1,6 @@
 # Three members.  Before you apply it, build the image from Containerfile, push it to a
 # registry, and set its name below.  See docs/guides/containers.md.
 
-# One configuration file for each pod, named after the pod.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: kvdb
-data:
-  kvdb-0.toml: |
-    peer-url = "http://kvdb-0.kvdb:12379"
-    [cluster]
-    1 = "http://kvdb-0.kvdb:12379"
-    2 = "http://kvdb-1.kvdb:12379"
-    3 = "http://kvdb-2.kvdb:12379"
-  kvdb-1.toml: |
-    peer-url = "http://kvdb-1.kvdb:12379"
-    [cluster]
-    1 = "http://kvdb-0.kvdb:12379"
-    2 = "http://kvdb-1.kvdb:12379"
-    3 = "http://kvdb-2.kvdb:12379"
-  kvdb-2.toml: |
-    peer-url = "http://kvdb-2.kvdb:12379"
-    [cluster]
-    1 = "http://kvdb-0.kvdb:12379"
-    2 = "http://kvdb-1.kvdb:12379"
-    3 = "http://kvdb-2.kvdb:12379"
----
 # Gives each pod a DNS name at which the other members reach it, even before it is ready.
 apiVersion: v1
 kind: Service
@@ -96,11 +71,18 @@ spec:
       containers:
         - name: kvdb
           image: kvdb:0.5.0
-          args: ["--config", "/etc/kvdb/$(POD_NAME).toml"]
+          args: ["--peer-url", "http://$(POD_NAME).kvdb:12379"]
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # The initial members.  A further pod joins through them, so this list stays
+            # as it is when the number of pods changes.
+            - name: KVDB_CLUSTER
+              value: http://kvdb-0.kvdb:12379,http://kvdb-1.kvdb:12379,http://kvdb-2.kvdb:12379
+            # A member whose volume is lost or corrupt returns by itself.
+            - name: KVDB_REJOIN
+              value: "true"
             # Deployments in all namespaces have the same peer URLs, so the token gives
             # each its own cluster id.  If pods of several Kubernetes clusters can reach
             # each other, set a value here that is unique among all of them.
@@ -114,7 +96,8 @@ spec:
           lifecycle:
             preStop:
               exec: {command: [sleep, "10"]}
-          # A member listens only once its data is open, which can be slow after a crash.
+          # A member listens only once its data is open, which can be slow after a crash,
+          # and not while it waits to rejoin.
           startupProbe:
             httpGet: {path: /_/live, port: clients}
             periodSeconds: 2
@@ -136,10 +119,6 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvdb}
-            - {name: options, mountPath: /etc/kvdb, readOnly: true}
-      volumes:
-        - name: options
-          configMap: {name: kvdb}
   volumeClaimTemplates:
     - metadata:
         name: data

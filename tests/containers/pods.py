@@ -38,6 +38,12 @@ def environment_of(pod, container):
     return environment
 
 
+def arguments_of(pod, container):
+    """Return the arguments that Kubernetes gives `container` in the pod named `pod`."""
+    environment = environment_of(pod, container)
+    return [_expand(word, environment) for word in container.get("args", ())]
+
+
 def _security_options(security):
     assert security["seccompProfile"] == {"type": "RuntimeDefault"}
     yield f"--user={security['runAsUser']}:{security['runAsGroup']}"
@@ -84,7 +90,7 @@ def start(name, spec, *options):
         *(_mount_option(one, spec["volumes"]) for one in container["volumeMounts"]),
         *(f"--env={key}={value}" for key, value in environment.items()),
         container["image"],
-        *(_expand(word, environment) for word in container.get("args", ())),
+        *arguments_of(name, container),
     )
 
 

@@ -1,10 +1,14 @@
 """What happens to each cluster.  A scenario begins without containers and volumes."""
 
+import os
+import time
+from contextlib import contextmanager
+
 from tests.containers import images
-from tests.containers.engine import address_of, containers, volume_path
+from tests.containers.engine import address_of, containers, podman, volume_path
 from tests.containers.site import CHECKOUT, HEALING_SECONDS, URLS, guide
 from tests.support import ROOT
-from tests.support.processes import until
+from tests.support.processes import ask, until
 
 _ROLLOUT = "kubectl rollout status statefulset/kvdb"
 
@@ -24,8 +28,10 @@ def image(site):
 
 
 def compose(site):
-    """The members of compose.yaml get new addresses, and are restored."""
+    """The members of compose.yaml lose data, get new addresses, and are restored."""
     assert "hello" in site.type(*guide("Run in containers"))
+    _lose_compose_volume(site)
+    _corrupt_volume(site)
     # Another network takes the subnet that Compose has given up.
     _change_addresses(
         site,
@@ -38,8 +44,14 @@ def compose(site):
 
 
 def kubernetes(site):
-    """The pods get new addresses, and are restored."""
+    """The pods grow and shrink, lose a volume, get new addresses and are restored."""
     site.type(*guide("Kubernetes"))
+    grow, shrink = guide("Change the number of pods")
+    with site.step("a fourth pod is added", count=4):
+        site.type(grow)
+    with site.step("the fourth pod is removed"):
+        site.type(shrink)
+    _lose_pod_volume(site)
     scale = "kubectl scale statefulset/kvdb --replicas"
     _change_addresses(site, f"{scale} 0; {scale} 3; {_ROLLOUT}")
     [save] = guide("Back up from Kubernetes")
@@ -53,18 +65,70 @@ def old_compose(site):
     with site.step("the current checkout"):
         images.use_checkout(ROOT, images.CURRENT, CHECKOUT)
         site.type(*guide("Run in containers"))
+    _lose_compose_volume(site)
 
 
 def old_kubernetes(site):
     """The ConfigMap and the volumes of 0.5.0 serve the current image and manifest."""
     images.use_checkout(images.RELEASED_TREE, images.RELEASED, CHECKOUT)
     site.type(*guide("Kubernetes"))
-    [upgrade] = guide("Upgrade the pods")
+    upgrade, turn_on = guide("Upgrade the pods")
     with site.step("the current image with the old ConfigMap"):
         site.type(upgrade.replace("REGISTRY/kvdb:NEW", images.CURRENT))
+        site.type(turn_on)
+    _lose_pod_volume(site)
     with site.step("the current manifest"):
         images.use_checkout(ROOT, images.CURRENT, CHECKOUT)
         site.type(*guide("Kubernetes"))
+
+
+@contextmanager
+def _rejoining(site, name, container, position):
+    """
+    Check that the body makes only the member in `container` get a new id, and print
+    how long after the container's last start all voters are healthy.
+
+    @param position: the index of that member in `URLS`.
+    """
+    before = [one.id for one in site.healthy_voters()]
+
+    def changed():
+        after = [one.id for one in site.healthy_voters()]
+        return [n for n, old in enumerate(before) if after[n] != old]
+
+    with site.step(name):
+        yield
+        assert until(changed, "a new id", HEALING_SECONDS) == [position]
+        ended = time.time()
+        start = podman("inspect", "--format={{.State.StartedAt.UnixMilli}}", container)
+        seconds = ended - int(start) / 1000
+        print(f"    three healthy voters {seconds:.1f} s after its start", flush=True)
+
+
+def _lose_compose_volume(site):
+    with _rejoining(site, "a volume is deleted", "kvdb-kvdb2-1", 1):
+        site.type(*guide("A lost or corrupt volume"))
+
+
+def _lose_pod_volume(site):
+    with _rejoining(site, "a volume is deleted", "kvdb-1", 1):
+        site.type(*guide("Replace a lost volume"))
+
+
+def _corrupt_volume(site):
+    """Flip a bit that the third member of compose.yaml finds only when it is read."""
+    value = os.urandom(20_000)  # which compression leaves as it is
+    assert ask("PUT", f"{URLS[2]}/large", value).status == 204
+    site.type("docker compose stop kvdb3")  # flushes the store
+    for table in volume_path("kvdb_kvdb3").glob("data/store/*/*.sst"):
+        content = bytearray(table.read_bytes())
+        if (offset := content.find(value[1000:1100])) >= 0:
+            content[offset] ^= 1
+            table.write_bytes(content)
+    site.type("docker compose start kvdb3")
+    with _rejoining(site, "a store is corrupt", "kvdb-kvdb3-1", 2):
+        assert ask("GET", f"{URLS[2]}/large").status == 503
+    assert ask("GET", f"{URLS[2]}/large").body == value
 
 
 def _change_addresses(site, script):

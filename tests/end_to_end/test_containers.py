@@ -24,11 +24,11 @@ import kubernetes_validate
 import yaml
 from attrs import define, field
 
+from tests.containers.pods import arguments_of, environment_of
 from tests.support import ROOT
 from tests.support.processes import PATIENCE, ask, free_ports, until
 
 KUBERNETES = ROOT / "examples/kubernetes.yaml"
-PAGE = ROOT / "docs/guides/containers.md"
 RESTORE = ROOT / "examples/kubernetes-restore.yaml"
 IMAGE = re.sub(r"^#.*\n|\\\n", "", (ROOT / "Containerfile").read_text(), flags=re.M)
 """The instructions of the image, each on a line."""
@@ -179,6 +179,7 @@ def test_compose(tmp_path: Path) -> None:
     with running(members):
         assert ask("PUT", members[0].url + "/k", b"v").status == 204
         assert ask("GET", members[2].url + "/k").body == b"v"
+        lose_volume(members[1])
         assert members[1].is_healthy()
         members[1].stop()
         assert not members[1].is_healthy()
@@ -221,48 +222,29 @@ def test_a_pod_outlasts_its_place_in_the_service() -> None:
 
 
 def test_kubernetes(tmp_path: Path) -> None:
-    """Pods start together; one loses its volume, and is replaced as on the page."""
-    host = r"kvdb-\d\.kvdb"
-    new = re.findall(r"```toml\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    text = replace_peers("\n#---\n".join([KUBERNETES.read_text(), *new]), host)
-    text, *new = text.split("\n#---\n")
-    objects = manifests(text)
-    stateful = objects["StatefulSet"]["spec"]
+    """Pods start together; one loses its volume, and returns with no edit."""
+    stateful = manifests(KUBERNETES.read_text())["StatefulSet"]["spec"]
     [container] = stateful["template"]["spec"]["containers"]
-    pods = [f"kvdb-{number}" for number in range(stateful["replicas"])]
-    assert {f"{pod}.toml" for pod in pods} == set(objects["ConfigMap"]["data"])
-    for name, content in objects["ConfigMap"]["data"].items():
-        (tmp_path / name).write_text(content)
-    assert {"name": "data", "mountPath": instruction("VOLUME")} in container[
-        "volumeMounts"
+    assert container["volumeMounts"] == [
+        {"name": "data", "mountPath": instruction("VOLUME")}
     ]
-    members = [
-        Member(
-            tmp_path / pod,
-            [
-                word.replace("$(POD_NAME)", pod).replace("/etc/kvdb", str(tmp_path))
-                for word in container["args"]
-            ],
-            {},
-        )
-        for pod in pods
-    ]
+    pods = {
+        pod: (arguments_of(pod, container), environment_of(pod, container))
+        for pod in (f"kvdb-{number}" for number in range(stateful["replicas"]))
+    }
+    pods = json.loads(replace_peers(json.dumps(pods), r"kvdb-\d\.kvdb"))
+    members = [Member(tmp_path / pod, *settings) for pod, settings in pods.items()]
     with running(members):
         for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
             assert members[0].answers(container[probe]["httpGet"]["path"])
         assert ask("PUT", members[0].url + "/k", b"v").status == 204
+        lose_volume(members[1])
 
-        members[1].stop()
-        shutil.rmtree(members[1].directory)
-        [replacement] = new
-        (tmp_path / "kvdb-1.toml").write_text(replacement)
-        [peer] = re.findall(r'peer-url = "(.*)"', replacement)
-        replace = [Path(sys.executable).with_name("kvdbctl"), "member", "replace", peer]
-        replace += ["--endpoints", members[0].url]
-        until(
-            lambda: subprocess.run(replace, check=False).returncode == 0,
-            "the cluster notices the loss, and replaces the member",
-        )
-        members[1].start()
-        until(lambda: members[1].answers("/_/ready"), "the new member is ready")
-        assert ask("GET", members[1].url + "/k").body == b"v"
+
+def lose_volume(member: Member) -> None:
+    """Start a member again without its data, and check that it gets the key `/k`."""
+    member.stop()
+    shutil.rmtree(member.directory)
+    member.start()
+    until(lambda: member.answers("/_/ready"), "the member has rejoined")
+    assert ask("GET", member.url + "/k").body == b"v"
