@@ -29,7 +29,7 @@ SCENARIOS = (
         "new-cluster",
         (
             *(steps.install, steps.change_option, steps.undo_failure, steps.renew),
-            *(steps.rotate_ca, steps.replace, steps.reboot),
+            *(steps.rotate_ca, steps.replace, steps.reboot, steps.empty_disk),
         ),
     ),
     Scenario(

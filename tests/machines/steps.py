@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import time
 import tomllib
 
 from tests.machines import containers
@@ -48,8 +49,11 @@ def record_path(site, directory="kvdb-cluster"):
 
 
 def set_options(site, options, directory="kvdb-cluster"):
-    """Replace the cluster's options in `cluster.toml`, as an editor would."""
-    path, table = record_path(site, directory), f"[options]\n{toml(options)}"
+    """Replace the options in `cluster.toml` but `rejoin`, as an editor would."""
+    path = record_path(site, directory)
+    if tomllib.loads(path.read_text())["options"].get("rejoin"):
+        options = {"rejoin": True} | options
+    table = f"[options]\n{toml(options)}"
     path.write_text(
         re.sub(r"(?m)^\[options]\n(.+\n)*", lambda _: table, path.read_text())
     )
@@ -188,6 +192,32 @@ def reboot(site):
         site.machines.type(f"{ADMIN} health --wait 60")
         assert_nothing_to_apply(site)
     assert site.invocations()[host] != before[host]
+
+
+def empty_disk(site):
+    """Empty the leader's disk; its member must return, and `apply` must accept it."""
+
+    def voters():
+        members = site.ask("member list")["members"]
+        return {
+            one["id"]
+            for one in members
+            if one["role"] in ("leader", "follower") and not one["conditions"]
+        }
+
+    with site.under_writes():
+        host, before = site.leader(), voters()
+        site.machines.as_root(
+            host, "systemctl stop kvdb; find /var/lib/kvdb -mindepth 1 -delete"
+        )
+        began = time.monotonic()
+        site.machines.as_root(host, "systemctl start kvdb")
+        until(lambda: len(now := voters()) == 3 and now != before, "a new voter", 120)
+        print(f"  three healthy voters after {time.monotonic() - began:.1f} s")
+        invocations = site.invocations()
+        assert_nothing_to_apply(site)
+        site.machines.type(APPLY)
+    assert site.invocations() == invocations
 
 
 def install_release(site):
