@@ -289,7 +289,8 @@ def with_rejoin(case: Case) -> Case:
     # Most losses need a healthy cluster, which is rare among many other faults.
     share = random.choice([0.1, 0.3, 1.0])
     faults = [fault for fault in faults if random.random() < share]
-    faults += draw_schedule(random, LOSS_KINDS, FIRST_FAULT, last, 2.0)
+    kinds = random.sample(LOSS_KINDS, random.randint(1, len(LOSS_KINDS)))
+    faults += draw_schedule(random, kinds, FIRST_FAULT, last, 2.0)
     faults += draw_schedule(random, ["crash in a replacement"], 0.0, last, 5.0)
     if random.random() < 0.2:
         faults.append(Fault(FIRST_FAULT * 0.9, "replica added", 0))

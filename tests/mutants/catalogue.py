@@ -30,7 +30,123 @@ class Mutant:
     tests: str = ""
 
 
+_REJOINS: Final = "tests/simulation/test_rejoins.py"
+
 MUTANTS: Final = (
+    # The conditions of a replacement by --rejoin.
+    Mutant(
+        "--rejoin: a leader without the option replaces a member",
+        "node/members/replacements.py",
+        "pump.leading and not pump.settings.rejoin",
+        "False",
+        tests=f"{_REJOINS}::test_a_leader_without_the_option_replaces_nobody",
+    ),
+    Mutant(
+        "--rejoin: a member is replaced before all know the record",
+        "node/members/replacements.py",
+        "store.known_version < REJOIN_VERSION",
+        "False",
+        tests=f"{_REJOINS}::test_nobody_is_replaced_until_the_upgrade_is_recorded",
+    ),
+    Mutant(
+        "--rejoin: a member is replaced although it does not ask",
+        "node/members/replacements.py",
+        "        if found != request:\n",
+        "        if False:\n",
+        tests=f"{_REJOINS}::test_an_empty_copy_elsewhere_displaces_no_member",
+    ),
+    Mutant(
+        "--rejoin: silence counts as the request to be replaced",
+        "node/members/replacements.py",
+        "        if found != request:\n",
+        '        if found != request and "refused by" not in str(found):\n',
+        tests=f"{_REJOINS}::test_an_empty_copy_elsewhere_displaces_no_member",
+    ),
+    Mutant(
+        "--rejoin: a member is replaced without a majority",
+        "node/members/replacements.py",
+        "not can_commit(voters, others)",
+        "False",
+        tests=f"{_REJOINS}::test_nothing_is_touched_when_a_majority_has_lost_its_data",
+    ),
+    Mutant(
+        "--rejoin: a damaged voter counts towards a replacement's majority",
+        "node/members/replacements.py",
+        "            and _DAMAGES.isdisjoint(from_bits(found[1].conditions))\n",
+        "",
+        tests=f"{_REJOINS}::test_nothing_is_touched_when_a_majority_has_lost_its_data",
+    ),
+    Mutant(
+        "--rejoin: a disconnected voter counts towards a replacement's majority",
+        "node/members/replacements.py",
+        "            and node in self.membership.reached()\n",
+        "",
+        tests=f"{_REJOINS}::test_a_damaged_member_keeps_voting_while_another_is_down",
+    ),
+    Mutant(
+        "--rejoin: a replacement is not checked again as it enters the log",
+        "node/members/replacements.py",
+        "if why := self._obstacle(current):",
+        'if why := "":',
+        tests=f"{_REJOINS}::"
+        "test_the_majority_is_checked_again_as_the_removal_enters_the_log",
+    ),
+    Mutant(
+        "--rejoin: two members are replaced at a time",
+        "node/members/replacements.py",
+        "one.successor != member.id and not self._has_settled(one.successor)",
+        "False",
+        tests=f"{_REJOINS}::test_two_of_five_members_are_replaced_one_after_the_other",
+    ),
+    Mutant(
+        "--rejoin: a replacement is over once the successor is added",
+        "node/members/replacements.py",
+        "if member.replica else not member.learner",
+        "if member.replica else True",
+        tests=f"{_REJOINS}::test_two_of_five_members_are_replaced_one_after_the_other",
+    ),
+    Mutant(
+        "--rejoin: a member is replaced once too often",
+        "node/members/replacements.py",
+        ".count > MAX_REPLACEMENTS",
+        ".count > MAX_REPLACEMENTS + 1",
+        tests=f"{_REJOINS}::test_replacements_are_bounded_and_then_raise_an_alarm",
+    ),
+    Mutant(
+        "--rejoin: data that the cluster has not recorded is replaced",
+        "node/members/replacements.py",
+        "request.has_data and not is_recorded",
+        "False",
+        tests=f"{_REJOINS}::test_the_data_of_another_cluster_stays_in_place",
+    ),
+    Mutant(
+        "--rejoin: a replica is replaced by a voter",
+        "node/members/member_upkeep.py",
+        "                    one.replica,\n",
+        "                    False,\n",
+        tests=f"{_REJOINS}::test_a_replica_stays_a_replica",
+    ),
+    Mutant(
+        "--rejoin: only a leader with the option finishes a replacement",
+        "node/members/member_upkeep.py",
+        "            if not one.successor:\n",
+        "            if not one.successor and self.pump.settings.rejoin:\n",
+        tests=f"{_REJOINS}::test_a_leader_without_the_option_finishes_a_replacement",
+    ),
+    Mutant(
+        "--rejoin: a member that an operator removed is replaced",
+        "store/membership/members.py",
+        "            if record.replaces:\n",
+        "            if True:\n",
+        tests=f"{_REJOINS}::test_a_member_that_an_operator_removed_stays_removed",
+    ),
+    Mutant(
+        "--rejoin: a member is replaced for one bad read",
+        "server/rejoin/running.py",
+        " and not isinstance(error, CorruptLog)",
+        "",
+        tests=f"{_REJOINS}::test_a_bad_read_that_passes_replaces_nobody",
+    ),
     # Lost members that return after a recovery.
     Mutant(
         "a lost member is recognized by its cluster id alone",

@@ -212,6 +212,19 @@ def test_nothing_is_touched_when_a_majority_has_lost_its_data(first, second):
     assert "--recover" in one.service.progress()
 
 
+@pytest.mark.parametrize("size", [3, 4])
+def test_a_damaged_member_keeps_voting_while_another_is_down(size):
+    site = Site(size)
+    down, damaged = site.followers[:2]
+    down.kill()
+    site.damage_store(damaged)
+    site.wait(QUIET_SECONDS)
+    assert site.ids == sorted(site.cluster.machines)
+    assert site.cluster.leader() is site.leader
+    site.cluster.start(down)
+    site.assert_heals(replacements=1, voters=size)
+
+
 def test_no_data_is_moved_if_a_second_loss_is_noticed_after_the_removal():
     site = Site()
     survivor, (silent, damaged) = site.leader, site.followers
