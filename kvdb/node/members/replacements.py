@@ -111,6 +111,8 @@ class Replacements:
         has_lost_own_data = Condition.REFUSED in pump.health.conditions
         if not (pump.running and store.members) or has_lost_own_data:
             return Ruling.UNKNOWN
+        if store.has_no_data(pump.raw_node.raft.log.last_index()):
+            return Ruling.UNKNOWN  # this may be a founder whose own disk was emptied
         is_ours = own.cluster_id == store.cluster_id
         if request.is_removed and not (is_ours and own.node_id in store.removed):
             # Any other ruling would keep the process down for good, and this member
@@ -139,6 +141,9 @@ class Replacements:
         if not member.learner:
             # A founder that nobody has met may simply be late.
             return Ruling.AS_USUAL if known == NO_INSTANCE else Ruling.LOST
+        if known == NO_INSTANCE and is_ours and own.node_id == member.id:
+            # It has just joined, and another member may hold it to that directory.
+            return Ruling.AS_USUAL
         was_learning_its_id = known == own.instance_id and not (
             own.node_id or request.has_data
         )
