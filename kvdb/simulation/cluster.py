@@ -78,6 +78,7 @@ from kvdb.simulation.workload.watchers import (
     WatchedRange,
 )
 from kvdb.store.engine.base import EngineDamaged
+from kvdb.store.membership.member_rules import can_commit
 from kvdb.store.store import Store
 from kvdb.wal.filesystem import DiskFull, SyncFailed
 from kvdb.wal.journal import LogClosed
@@ -558,14 +559,16 @@ class Cluster:
         # A member asks only those in its --cluster.
         if not all(intact.intersection(self.machines[n].founders) for n in lost):
             return False
-        # A peer that has not recorded the data directory would accept an empty one.
-        return all(
-            any(
-                known.instance_id and known.id == member.id
-                for known in self.observer.members_known_to(self.machines[voter])
-            )
-            for voter in intact
-        )
+        for voter in intact:
+            known = self.observer.members_known_to(self.machines[voter])
+            # A peer that has not recorded the data directory would accept an empty one.
+            if not any(one.instance_id and one.id == member.id for one in known):
+                return False
+            # Until it applies a change, it needs a majority of the earlier voters.
+            voters = {one.id for one in known if not one.learner}
+            if not can_commit(voters, (members[n].id for n in intact)):
+                return False
+        return True
 
     @property
     def awaits_replacement(self) -> bool:

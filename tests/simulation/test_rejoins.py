@@ -237,6 +237,35 @@ def test_no_data_is_moved_if_a_second_loss_is_noticed_after_the_removal():
     assert not own_copies(damaged.filesystem, DATA)
 
 
+def test_an_empty_founder_gives_no_verdict():
+    site = Site()
+    empty, corrupt = site.followers
+    site.leader.kill()
+    corrupt.kill()
+    site.wipe(empty)
+    site.until(lambda: empty.node)
+    site.flip_bit(corrupt)
+    site.assert_waits(corrupt, "waits to be replaced")
+
+
+def test_a_successor_that_the_leader_has_not_met_keeps_its_new_directory():
+    site = Site()
+    cluster, machine = site.cluster, site.followers[0]
+    way = address(site.leader.node_id), address(machine.node_id)
+    cut = {way, way[::-1]}
+    after_step(
+        cluster, "the move of the data", lambda _: cluster.network.cut.update(cut)
+    )
+    site.flip_bit(machine)
+    site.until(lambda: machine.member_id == 4)
+    instance_id = machine.node.identity.instance_id
+    machine.kill()
+    cluster.network.heal()
+    cluster.start(machine)
+    site.assert_heals(replacements=1)
+    assert machine.node.identity.instance_id == instance_id
+
+
 def test_the_majority_is_checked_again_as_the_removal_enters_the_log():
     site = Site()
     lost, other = site.followers
