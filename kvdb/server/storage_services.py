@@ -316,6 +316,6 @@ class StoreService(Service):
     def stopService(self) -> None:
         """Close the store.  Changes that were not flushed are still in the Raft log."""
         super().stopService()
-        if self.replica is not None:
-            self.replica.store.close()
-            self.replica = None
+        replica, self.replica = self.replica, None  # also if closing fails
+        if replica is not None:
+            replica.store.close()

@@ -237,6 +237,27 @@ def test_a_corrupt_block_is_found_by_a_read(cluster):
     assert_rejoined(cluster, node, 4)
 
 
+def test_a_corrupt_block_is_found_by_a_compaction(cluster):
+    """RocksDB then opens the store at each start, but fails to flush it at the end."""
+    node = cluster.nodes[2]
+    node.stop()
+    table = max(data_of(node).glob("store/engine-*/*.sst"), key=os.path.getsize)
+    overwrite(table, table.stat().st_size // 2)
+    # Each stop adds a table, and four of them begin a compaction.
+    for _ in range(4):
+        start_until_it_stays(node)
+        node.put("later", b"")
+        node.stop()
+
+    def has_rejoined():
+        start_until_it_stays(node)
+        cluster.nodes[1].put("later", b"")
+        return "Its old data stays in" in node.log
+
+    until(has_rejoined, "a write fails, and the member rejoins")
+    assert_rejoined(cluster, node, 4)
+
+
 def test_without_a_majority_nothing_is_touched(cluster):
     corrupt, down = cluster.nodes[2], cluster.nodes[3]
     down.kill()

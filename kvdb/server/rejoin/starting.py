@@ -22,6 +22,7 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 from attrs import evolve, field, frozen
@@ -51,6 +52,7 @@ from kvdb.server.rejoin import directory
 from kvdb.server.rejoin.asker import ASK_SECONDS, Asker
 from kvdb.server.security import Security
 from kvdb.server.storage_services import LogService, StoreService
+from kvdb.store.engine.base import EngineCorrupt
 from kvdb.wal import aside
 
 log = Logger(namespace="kvdb.server")
@@ -185,7 +187,10 @@ class RejoinService(Service):
     async def _close(self) -> None:
         for service in (self._store_service, self._log_service):
             if service.running:
-                await maybeDeferred(service.stopService)
+                # After a compaction has met a corrupt block, the store's last flush
+                # fails.  Raising that would end every start before the data is moved.
+                with suppress(EngineCorrupt):
+                    await maybeDeferred(service.stopService)
         # Those calls end a wait for the disk quietly if it is cancelled.
         if not self.running:
             raise CancelledError
