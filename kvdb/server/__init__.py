@@ -20,6 +20,7 @@ The process of a member.  Begin with `service`.
     etcd_command/         `kvdb etcd`, which accepts etcd's flags
     logs/                 the format and the destinations of the log
     metrics/              the metrics for Prometheus and the dashboard
+    rejoin/               what a member with `--rejoin` does once it has lost its data
 """
 
 from kvdb.former_names import keep_former_names
