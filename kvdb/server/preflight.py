@@ -251,7 +251,9 @@ def _check_files(settings: Settings) -> None:
         raise StartupError(str(error)) from error
 
 
-def _check_directory(path: str, owner: tuple[int, int], *, rejoin: bool) -> None:
+def _check_directory(
+    path: str, owner: tuple[int, int], *, rejoin: bool = False
+) -> None:
     directory = Path(path) / "log"
     missing = [one for one in (directory, *directory.parents) if not one.exists()]
     try:
