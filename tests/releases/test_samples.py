@@ -83,9 +83,13 @@ def check_large_revisions(node):
             assert len({event.revision for event in deletions}) == 1
 
 
-def check_format_5(store):
-    """The marks of replicas and of leases, which no restart may lose."""
+def check_replicas(store):
+    """The marks of replicas, which no restart may lose."""
     assert sorted(n for n, one in store.members.items() if one.replica) == REPLICAS
+
+
+def check_leases(store):
+    """The marks of leases, which no restart or upgrade may lose."""
     assert len(store.leases.abandoned) == KEPT_ABANDONED_LEASES
     for key in (b"ttl1", b"ttl2"):
         assert store.leases.by_id[store.get(key).lease].is_unclaimed
@@ -104,6 +108,15 @@ def test_the_directory(cluster, commit):
     check_reads(node, "data", "cluster")
     assert "all members are upgraded: what" not in node.log, "the learner is not"
     assert send(node.url, f"DELETE /{LEARNER}").status == 204
+    if has_format_5:
+        node.kill()
+        cluster.start()
+        node.stop()
+        with read_store("data") as store:
+            check_replicas(store)
+        cluster.start()
+        for replica in REPLICAS:  # they never start, so their release stays unknown
+            assert send(node.url, f"DELETE /{replica}").status == 204
     if RELEASES[commit] < NEWEST_STORED_VERSION:
         until(lambda: "all members are upgraded: what" in node.log, "it is upgraded")
     node.kill()
@@ -119,7 +132,7 @@ def test_the_directory(cluster, commit):
             NEWEST_STORED_VERSION,
         )
         if has_format_5:
-            check_format_5(store)
+            check_leases(store)
 
 
 def check_recipients(directory):
