@@ -235,6 +235,8 @@ class NodeStatus:
     @ivar conditions: the names of this member's health conditions, such as `disk-full`
         (`kvdb.health`); empty if it is healthy.
     @ivar backup: the state of continuous backup; None if it is off on this member.
+    @ivar memory_mib: the memory for which the member is sized; None without a limit.
+    @ivar memory_source: `--memory`, or the file of the cgroup that has that limit.
     """
 
     id: int
@@ -256,6 +258,8 @@ class NodeStatus:
     free_member_id: int | None = None
     conditions: Sequence[str] = ()
     backup: BackupStatus | None = None
+    memory_mib: int | None = None
+    memory_source: str | None = None
 
 
 class Completion(Protocol[Told_contra]):

@@ -375,6 +375,8 @@ class Status:
     @ivar backup: the state of continuous backup; None if it is off on this member.
     @ivar fingerprint: tells clusters with the same id apart, as the HTTP API describes;
         empty from release 0.5.0 and earlier.
+    @ivar memory_mib: the memory for which the member is sized; None without a limit.
+    @ivar memory_source: `--memory`, or the file of the cgroup that has that limit.
     """
 
     id: int
@@ -395,6 +397,8 @@ class Status:
     conditions: Sequence[str] = ()
     backup: BackupStatus | None = None
     fingerprint: str = ""
+    memory_mib: int | None = None
+    memory_source: str | None = None
 
 
 @frozen(slots=True)
@@ -758,6 +762,8 @@ def status_of(value: Any, endpoint: str) -> Status:
         conditions=_conditions_in(fields),
         backup=_backup_status_of(fields.anything("backup"), endpoint),
         fingerprint=fields.text("fingerprint") if "fingerprint" in value else "",
+        memory_mib=fields.maybe_number("memory_mib"),
+        memory_source=fields.maybe_text("memory_source"),
     )
 
 

@@ -15,6 +15,7 @@ from zope.interface import directlyProvides, providedBy
 
 from kvdb.client.network.resolver import Resolver
 from kvdb.server.host import Machine
+from kvdb.server.memory.budget import UNLIMITED, MemoryBudget
 
 log = Logger(namespace="kvdb.server")
 
@@ -43,9 +44,14 @@ class GuestHost(Machine):
     @param on_stop: called with the reason when the member must stop by itself.
     """
 
-    def __init__(self, reactor: Any, on_stop: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        reactor: Any,
+        on_stop: Callable[[str], None],
+        memory: MemoryBudget = UNLIMITED,
+    ) -> None:
         is_monotonic = reactor.seconds is time.monotonic
-        super().__init__(reactor if is_monotonic else _ReactorView(reactor))
+        super().__init__(reactor if is_monotonic else _ReactorView(reactor), memory)
         self._on_stop = on_stop
         self.hangup_handlers: list[Callable[[], None]] = []
 

@@ -105,7 +105,7 @@ class MemberService(Service):
         self._exit = None
         with ExitStack() as reservations:
             settings = self._checked_settings(reservations)
-            self._host = GuestHost(self._reactor, self._stop_by_itself)
+            self._host = GuestHost(self._reactor, self._stop_by_itself, settings.memory)
             queue = self._log_queue
             tree = Kvdb(
                 settings, self._host, None if queue is None else Log(queue, None)

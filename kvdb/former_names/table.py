@@ -367,6 +367,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "kvdb.node.storage.compaction": {"GARBAGE": "kvdb.node.storage.garbage:GARBAGE"},
     "kvdb.node.pump": {
+        "MAX_UNCOMMITTED_BYTES": "kvdb.node.settings:MAX_UNCOMMITTED_BYTES",
         "NO_LEADER": "kvdb.node.explanations:NO_LEADER",
         "NOT_ADDED": "kvdb.node.explanations:NOT_ADDED",
         "REMEDIES": "kvdb.node.explanations:REMEDIES",

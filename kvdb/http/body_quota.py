@@ -47,9 +47,11 @@ class BodyQuota:
     read) once it fits; until then its sender waits, in order of arrival.
 
     @ivar held_bytes: the total length of all admitted bodies.
+    @ivar max_bytes: the limit on that total.
     """
 
     held_bytes: int = 0
+    max_bytes: int = field(default=MAX_BODIES_BYTES, kw_only=True)
     _held: dict[BodySender, int] = field(factory=dict)
     _waiting: dict[BodySender, int] = field(factory=dict)
 
@@ -60,7 +62,7 @@ class BodyQuota:
 
     def pool_use(self) -> PoolUse:
         """Return the bytes of all admitted bodies, and their limit."""
-        return PoolUse(self.held_bytes, MAX_BODIES_BYTES)
+        return PoolUse(self.held_bytes, self.max_bytes)
 
     def admit(self, sender: BodySender, length: int) -> bool:
         """
@@ -95,7 +97,7 @@ class BodyQuota:
 
     def _fits(self, length: int) -> bool:
         # A lone body always fits, or one above the quota could never be sent.
-        return not self._held or self.held_bytes + length <= MAX_BODIES_BYTES
+        return not self._held or self.held_bytes + length <= self.max_bytes
 
     def _hold(self, sender: BodySender, length: int) -> None:
         self._held[sender] = length

@@ -47,6 +47,7 @@ class ResponseRoom:
     """
 
     reserved_bytes: int = 0
+    max_bytes: int = field(default=MAX_RESERVED_BYTES, kw_only=True)
     _granted: dict[Hashable, set[Reservation]] = field(factory=dict)
     _waiting: dict[Hashable, dict[Reservation, None]] = field(factory=dict)
 
@@ -81,7 +82,7 @@ class ResponseRoom:
     def _grant(self, connection: Hashable) -> None:
         while connection in self._waiting:
             first = next(iter(self._waiting[connection]))
-            fits = self.reserved_bytes + first.length <= MAX_RESERVED_BYTES
+            fits = self.reserved_bytes + first.length <= self.max_bytes
             if not fits and connection in self._granted:
                 # Only a connection that already has a reservation waits.  Otherwise a
                 # client that reads nothing could block all other connections.

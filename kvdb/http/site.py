@@ -32,7 +32,7 @@ from twisted.logger import Logger
 from twisted.web import server
 
 from kvdb.common.lanes import Lane
-from kvdb.http.body_quota import BodyQuota
+from kvdb.http.body_quota import MAX_BODIES_BYTES, BodyQuota
 from kvdb.http.connection import (
     HTTP2,
     ConnectionSite,
@@ -43,7 +43,7 @@ from kvdb.http.connection import (
 from kvdb.http.connection_pool import ConnectionPool
 from kvdb.http.responses import Problem, plain_response
 from kvdb.http.turns import Turns
-from kvdb.http.unsent import UnsentQuota
+from kvdb.http.unsent import MAX_UNSENT_BYTES, UnsentQuota
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.pools import Pools, PoolUse
@@ -155,6 +155,8 @@ class Site(server.Site):
     @ivar turns_away: returns whether the refusal of a request for a given URL ends its
         connection, because another member would serve the client better.
     @param stop_work: ends the work that outlives its requests, when the server stops.
+    @param body_bytes, unsent_bytes: the sizes of `intake`, and of each quota for unsent
+        responses.
     """
 
     noisy = False
@@ -178,6 +180,8 @@ class Site(server.Site):
         reserved_connections: int = 0,
         is_lasting: Callable[[bytes], bool] = lambda _: False,
         turns_away: Callable[[bytes], bool] = lambda _: False,
+        body_bytes: int = MAX_BODIES_BYTES,
+        unsent_bytes: int = MAX_UNSENT_BYTES,
         **kwargs: Any,
     ) -> None:
         super().__init__(*args, **kwargs)
@@ -191,14 +195,15 @@ class Site(server.Site):
         self._clock: IReactorTime = kwargs["reactor"]
         self._warnings = RateLimitedLog(self._clock, log)
         self._next_sweep: IDelayedCall | None = None
-        self.intake = BodyQuota()
+        self.intake = BodyQuota(max_bytes=body_bytes)
         self.calls = calls
         self.pools = pools
         self.turns = turns
         self._lane = turns.probes if is_for_probes else turns.requests
         self.limit_hits = limit_hits
-        self.unsent = UnsentQuota(partial(limit_hits.hit, Limit.UNSENT_MEMORY))
-        self.unsent_streams = UnsentQuota(partial(limit_hits.hit, Limit.UNSENT_MEMORY))
+        count_hit = partial(limit_hits.hit, Limit.UNSENT_MEMORY)
+        self.unsent = UnsentQuota(count_hit, max_bytes=unsent_bytes)
+        self.unsent_streams = UnsentQuota(count_hit, max_bytes=unsent_bytes)
         self.open: dict[Any, None] = {}
         self.is_urgent = is_urgent
         self._spare: dict[Any, None] = {}

@@ -3,7 +3,7 @@ The quota for unsent responses: how many bytes one member holds for slow clients
 
 A connection is full while its transport holds more than its own bound (64 KiB); it then
 takes no requests.  What is written to a full connection counts here until all of it is
-sent.  If full connections hold more than `MAX_UNSENT_BYTES` in total, those that have
+sent.  If full connections hold more than the quota in total, those that have
 been full for longest are aborted.
 
 Rules:
@@ -44,7 +44,7 @@ class UnsentQuota:
     """
     Bounds the memory of responses that slow clients have not read.  A connection counts
     while its transport's send buffer is over its limit.  When the total exceeds
-    `MAX_UNSENT_BYTES`, the connections that have counted for longest are aborted.
+    `max_bytes`, the connections that have counted for longest are aborted.
 
     @ivar held_bytes: the unsent bytes of all connections that count.
     @param warn: called before a connection is aborted.
@@ -52,26 +52,27 @@ class UnsentQuota:
 
     _warn: Callable[[], None]
     held_bytes: int = 0
+    max_bytes: int = field(default=MAX_UNSENT_BYTES, kw_only=True)
     _held: dict[FullConnection, int] = field(factory=dict)
 
     @property
     def is_scarce(self) -> bool:
         """Whether over half of the quota is used, so long responses should wait."""
-        return self.held_bytes > MAX_UNSENT_BYTES // 2
+        return self.held_bytes > self.max_bytes // 2
 
     def pool_use(self) -> PoolUse:
         """Return the unsent bytes that count, and their limit."""
-        return PoolUse(self.held_bytes, MAX_UNSENT_BYTES)
+        return PoolUse(self.held_bytes, self.max_bytes)
 
     def hold(self, connection: FullConnection, length: int) -> None:
         """
         Count `length` more unsent bytes for `connection`.  While the total of all
-        connections exceeds `MAX_UNSENT_BYTES`, abort the other connection that has been
+        connections exceeds `max_bytes`, abort the other connection that has been
         backed up for longest.
         """
         self._held[connection] = self._held.get(connection, 0) + length
         self.held_bytes += length
-        while self.held_bytes > MAX_UNSENT_BYTES and len(self._held) > 1:
+        while self.held_bytes > self.max_bytes and len(self._held) > 1:
             oldest = next(one for one in self._held if one is not connection)
             self.release(oldest)
             self._warn()

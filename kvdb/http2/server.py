@@ -166,6 +166,7 @@ class HTTP2Server(Generic[C]):
     now: float = 0.0
     held_bytes: int = 0
     counted_streams: int = 0
+    max_held_bytes: int = field(default=MAX_HELD_REQUEST_BYTES, kw_only=True)
     _open: dict[Connection, None] = field(factory=dict)
     _dirty: list[Connection] = field(factory=list)
     _in_batch: bool = False
@@ -257,14 +258,14 @@ class HTTP2Server(Generic[C]):
     def hold(self, connection: Connection, change: int) -> None:
         """
         Add `change` to the request bytes that `connection` buffers.  If the total then
-        exceeds `MAX_HELD_REQUEST_BYTES`, abort the connection that buffers most.
+        exceeds `max_held_bytes`, abort the connection that buffers most.
         """
         if connection.is_cut:
             # `cut` has already subtracted all of this connection's bytes.
             return
         connection.held_bytes += change
         self.held_bytes += change
-        if self.held_bytes > MAX_HELD_REQUEST_BYTES:
+        if self.held_bytes > self.max_held_bytes:
             staying = [one for one in self._open if not one.is_cut]
             largest = max(staying, key=lambda one: one.held_bytes)
             self.cut(largest, Limit.HTTP2_REQUEST_MEMORY)

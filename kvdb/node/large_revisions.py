@@ -216,6 +216,7 @@ class LargeRevisions:
     _store: Store
     clock: IReactorTime
     cached_bytes: int = 0
+    max_cached_bytes: int = field(default=MAX_CACHED_BYTES, kw_only=True)
     _in_use: dict[int, LargeRevision] = field(factory=dict)
     _views: dict[LargeRevision, RevisionView] = field(factory=dict)
     _cache: OrderedDict[tuple[SelectedChanges, int, SliceEncoder], bytes] = field(
@@ -294,6 +295,6 @@ class LargeRevisions:
         data = self._cache[key] = encoder(changes.read(number), changes.is_last(number))
         self.cached_bytes += len(data)
         # The newest slice stays, because it is sent in several pieces.
-        while self.cached_bytes > MAX_CACHED_BYTES and len(self._cache) > 1:
+        while self.cached_bytes > self.max_cached_bytes and len(self._cache) > 1:
             self.cached_bytes -= len(self._cache.popitem(last=False)[1])
         return data

@@ -263,6 +263,7 @@ class Node(PumpObserver):
             self.clock,
             self.settings.progress_seconds,
             pool=SharedPool(self.settings.max_watches),
+            max_cached_bytes=self.settings.revision_cache_bytes,
         )
         self.backups = Backups(store, self.clocks.now, self.pump.disk.scratch_room)
         self.reports = Reports(

@@ -113,10 +113,6 @@ MAX_APPLY_BYTES: Final = 512 << 10
 """The most bytes of committed entries that the Raft core may have handed out to be
 applied and that are not applied yet."""
 
-MAX_UNCOMMITTED_BYTES: Final = 128 << 20
-"""The most bytes of entries that a leader has accepted and not yet applied.  Further
-proposals stay queued."""
-
 log = Logger(namespace="kvdb.node")
 
 MAX_READYS_PER_TURN: Final = 16
@@ -227,7 +223,12 @@ class Pump:
     def __attrs_post_init__(self) -> None:
         self.store, self.log = self.replica.store, self.replica.log
         timeout = self.settings.request_timeout
-        self.proposals = Proposals(self.session, timeout, self.clock)
+        self.proposals = Proposals(
+            self.session,
+            timeout,
+            self.clock,
+            max_queued_bytes=self.settings.max_queued_bytes,
+        )
         self.forwarded = ForwardedProposals(timeout)
         self.reads = Reads(self.session, timeout)
         self.batching = Batching(self.clock, self.wake)
@@ -281,7 +282,7 @@ class Pump:
             max_size_per_msg=MAX_APPEND_BYTES,
             max_size_per_probe=MAX_PROBE_BYTES,
             max_committed_size_per_ready=MAX_APPLY_BYTES,
-            max_uncommitted_entries_size=MAX_UNCOMMITTED_BYTES,
+            max_uncommitted_entries_size=self.settings.max_uncommitted_bytes,
             max_inflight_msgs=MAX_INFLIGHT_MESSAGES,
             max_inflight_bytes=MAX_INFLIGHT_BYTES,
             check_quorum=True,

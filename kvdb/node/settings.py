@@ -8,8 +8,14 @@ from typing import Final
 
 from attrs import field, frozen
 
+from kvdb.node.large_revisions import MAX_CACHED_BYTES
 from kvdb.node.watches import MAX_WATCHES, PROGRESS_SECONDS
+from kvdb.node.writes.proposals import MAX_QUEUED_BYTES
 from kvdb.wal.log import RECENT_BYTES, SEGMENT_BYTES
+
+MAX_UNCOMMITTED_BYTES: Final = 128 << 20
+"""The most bytes of entries that a leader has accepted and not yet applied.  Further
+proposals stay queued."""
 
 NO_HISTORY: Final = -1
 """The value of `NodeSettings.history_revisions` that keeps no past revisions of keys at
@@ -64,6 +70,12 @@ class NodeSettings:
         on all members.
     @ivar max_unshipped_bytes: the most bytes of flushed entries that stay in the log
         because continuous backup has not stored them yet.
+    @ivar max_queued_bytes: the most bytes of writes that wait for a leader.
+    @ivar max_uncommitted_bytes: the most bytes of entries that a leader has accepted
+        and not yet applied.
+    @ivar revision_cache_bytes: the size of the cache of large revisions for watches.
+    @ivar memory_mib, memory_source: the memory from which these sizes were derived, and
+        where that figure comes from, for the status; None if memory is not limited.
     """
 
     name: str = ""
@@ -92,6 +104,11 @@ class NodeSettings:
     max_unshipped_bytes: int = 128 << 20
     leader_priority: int = 0
     rejoin: bool = False
+    max_queued_bytes: int = MAX_QUEUED_BYTES
+    max_uncommitted_bytes: int = MAX_UNCOMMITTED_BYTES
+    revision_cache_bytes: int = MAX_CACHED_BYTES
+    memory_mib: int | None = None
+    memory_source: str | None = None
     backup_recipients: tuple[str, ...] = field(default=(), kw_only=True)
     shared_options: tuple[tuple[str, int], ...] = field(default=(), eq=False)
 

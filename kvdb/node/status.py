@@ -53,6 +53,8 @@ def node_status(
         sync_interval=pump.settings.sync_interval,
         free_member_id=min(set(range(1, len(used) + 2)) - used),
         conditions=pump.health.names(),
+        memory_mib=pump.settings.memory_mib,
+        memory_source=pump.settings.memory_source,
     )
 
 

@@ -56,12 +56,14 @@ from kvdb.database import (
     DatabaseError,
     NoLeader,
     Selection,
+    SlicedChanges,
     SlowWatch,
     Unavailable,
     WatchListener,
 )
 from kvdb.former_names import keep_former_names
 from kvdb.node.large_revisions import (
+    MAX_CACHED_BYTES,
     LargeRevision,
     LargeRevisions,
     SelectedChanges,
@@ -211,6 +213,25 @@ class Search:
             keys = next(iter(alike)).selection.keys
             self.found.setdefault(keys, []).append(self.searched)
         self.searched += 1
+
+
+class _NoListener:
+    """The `WatchListener` of a watch that has ended, which ignores everything."""
+
+    def changed(self, changes: Sequence[Change]) -> None:
+        pass
+
+    def changed_in_slices(self, changes: SlicedChanges) -> Iterator[None]:
+        return iter(())
+
+    def progress(self, revision: int) -> None:
+        pass
+
+    def ended(self, error: DatabaseError) -> None:
+        pass
+
+
+_NO_LISTENER: Final = _NoListener()
 
 
 @define(slots=True, eq=False)
@@ -379,6 +400,7 @@ class Watches:
     @ivar is_in_outage: whether this member has known no leader for so long that the
         cluster counts as unavailable (see `ticked`).
     @ivar pool: limits the number of watches.  Its holders are connections.
+    @ivar max_cached_bytes: the size of the cache of large revisions.
     @ivar by_client: the number of open watches, by user and address.
     """
 
@@ -389,6 +411,7 @@ class Watches:
     ended_slow: int = 0
     is_in_outage: bool = False
     pool: SharedPool = field(kw_only=True, factory=lambda: SharedPool(MAX_WATCHES))
+    max_cached_bytes: int = field(kw_only=True, default=MAX_CACHED_BYTES)
     by_client: Counter[tuple[str | None, str]] = field(init=False, factory=Counter)
     _live: WatchIndex = field(factory=WatchIndex)
     _delivered_revision: int = 0
@@ -413,7 +436,9 @@ class Watches:
     def __attrs_post_init__(self) -> None:
         self._lane = Lane(self.clock)
         self._engine = self.store.engine
-        self.large_revisions = LargeRevisions(self.store, self.clock)
+        self.large_revisions = LargeRevisions(
+            self.store, self.clock, max_cached_bytes=self.max_cached_bytes
+        )
         self._delivered_revision = self.store.revision
 
     def __len__(self) -> int:
@@ -540,6 +565,9 @@ class Watches:
             self.pool.release(watch.place)
             count_down(self.by_client, (watch.selection.user, watch.selection.address))
             self._end_delivery(watch)
+            # A listener refers to its watch.  Left in that cycle, both would stay in
+            # memory until a full garbage collection, which may be hours away.
+            watch.listener = _NO_LISTENER
 
     def _place(self, watch: StoreWatch) -> None:
         if watch.position >= self._delivered_revision == self.store.revision:
@@ -569,8 +597,9 @@ class Watches:
         self._waiting[watch] = None
 
     def _end(self, watch: StoreWatch, error: DatabaseError) -> None:
+        listener = watch.listener
         self.cancel(watch)
-        watch.listener.ended(error)
+        listener.ended(error)
 
     def end_all(self, error: DatabaseError) -> None:
         """End all watches with `error`."""

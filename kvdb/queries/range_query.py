@@ -137,6 +137,7 @@ class SortMemory:
         `SMALL_RANGE_BYTES`.
     @ivar overdraft: a lock that lets one query at a time run outside the budget, for
         queries that must not fail because their transaction may have committed.
+    @ivar size: the bytes that `left` has while no query holds any.
     """
 
     left: int = MAX_ALL_SORTED_BYTES
@@ -144,13 +145,17 @@ class SortMemory:
         factory=lambda: DeferredSemaphore(MAX_LARGE_QUERIES)
     )
     overdraft: DeferredLock = field(factory=DeferredLock)
+    size: int = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.size = self.left
 
 
 @define(slots=True, eq=False)
 class Slot:
     """
     A permit for one request to hold more than `SMALL_RANGE_BYTES` of records in memory.
-    A member has `MAX_LARGE_QUERIES` of these permits.
+    A member has at most `MAX_LARGE_QUERIES` of these permits.
     """
 
     _memory: SortMemory
@@ -543,7 +548,7 @@ class _Collector:
     def _reserve(self, more: int) -> None:
         if more > self.memory.left:
             raise NoMemory(
-                f"other ranges use the {MAX_ALL_SORTED_BYTES >> 20} MiB for sorting"
+                f"other ranges use the {self.memory.size >> 20} MiB for sorting"
             )
         self.memory.left -= more
         self.taken += more

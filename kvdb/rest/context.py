@@ -20,12 +20,16 @@ from kvdb.dashboard.resource import Dashboard
 from kvdb.database import Change, Completion, Database
 from kvdb.etcd.backend import DEFAULT_MAX_KEY_BYTES, MAX_OPERATIONS, MAX_REQUEST_BYTES
 from kvdb.etcd.transports.gateway import Gateway
+from kvdb.etcd.transports.rpc import MAX_HELD_RESPONSE_BYTES
 from kvdb.etcd.version import VERSION
+from kvdb.http import body_quota, unsent
 from kvdb.http.checks import asks_for_stale_data
 from kvdb.http.request import ApiRequest
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.http.turns import Steps, Turns
 from kvdb.http.web_pages import Hosts, Origins
+from kvdb.http2.server import MAX_HELD_REQUEST_BYTES
+from kvdb.queries import range_query
 from kvdb.queries.deletion import Deletions
 from kvdb.queries.forwarded_renewals import RenewalForwarder
 from kvdb.rights.rechecks import wait_and_check
@@ -43,6 +47,28 @@ from each series' name to its samples.  The series `age` says how many seconds a
 sample was taken."""
 
 DEFAULT_MAX_VALUE_BYTES: Final = 1 << 20
+
+
+@frozen(slots=True, kw_only=True)
+class PoolSizes:
+    """
+    The bytes that all clients of a member share, for each purpose.
+
+    @ivar bodies: long request bodies.
+    @ivar http2_requests: request data that HTTP/2 connections buffer.
+    @ivar sorting: the records of long sorted ranges.
+    @ivar responses: long gRPC responses that wait to be written.
+    @ivar unsent: responses that slow clients have not read.
+    @ivar large_ranges: not bytes, but the number of ranges that may each hold up to
+        `kvdb.queries.range_query.MAX_KEPT_BYTES`.
+    """
+
+    bodies: int = field(factory=lambda: body_quota.MAX_BODIES_BYTES)
+    http2_requests: int = MAX_HELD_REQUEST_BYTES
+    sorting: int = range_query.MAX_ALL_SORTED_BYTES
+    responses: int = MAX_HELD_RESPONSE_BYTES
+    unsent: int = field(factory=lambda: unsent.MAX_UNSENT_BYTES)
+    large_ranges: int = field(factory=lambda: range_query.MAX_LARGE_QUERIES)
 
 
 @frozen(slots=True, kw_only=True)
@@ -85,6 +111,7 @@ class RestSettings:
     restricts_hosts: Callable[[Any], bool] = lambda _: True
     refuses_v2: bool = False
     option_names: OptionNames = field(factory=dict, hash=False)
+    pool_sizes: PoolSizes = field(factory=PoolSizes)
 
 
 @frozen(slots=True, kw_only=True)

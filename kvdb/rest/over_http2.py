@@ -74,7 +74,12 @@ class BothAPIs:
 
     _calls: StreamService
     _site: Site
-    _room: ResponseRoom = field(factory=ResponseRoom)
+    _room: ResponseRoom = field()
+
+    @_room.default
+    def _new_room(self) -> ResponseRoom:
+        # The other half is left for the events of watches.
+        return ResponseRoom(max_bytes=self._site.unsent.max_bytes // 2)
 
     def __call__(self, stream: Stream) -> StreamHandler:
         if is_grpc(stream.headers):

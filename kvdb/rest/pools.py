@@ -36,7 +36,7 @@ class MemberPools:
 
     def use(self, site: Site) -> dict[Limit, PoolUse]:
         """Return the current use of every pool of the member that `site` serves."""
-        sort_bytes = range_query.MAX_ALL_SORTED_BYTES
+        sort_bytes = self.sorting.size
         pools = {
             **self.database.pools(),
             Limit.CONNECTIONS: site.pool_use(),
@@ -54,7 +54,7 @@ class MemberPools:
                 http2.counted_streams, connection.MAX_COUNTED_STREAMS
             )
             pools[Limit.HTTP2_REQUEST_MEMORY] = PoolUse(
-                http2.held_bytes, server.MAX_HELD_REQUEST_BYTES
+                http2.held_bytes, http2.max_held_bytes
             )
         if self.guard is not None:
             pools[Limit.SECRET_CHECKS] = self.guard.pool_use()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from twisted.internet.defer import DeferredSemaphore
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.access.guard import Guard
@@ -77,7 +78,8 @@ def make_site(
         RenewalServer(database, turns, guard, followers_renewals).serve
     )
     deletions = Deletions()
-    sorting = SortMemory()
+    sizes = settings.pool_sizes
+    sorting = SortMemory(sizes.sorting, DeferredSemaphore(sizes.large_ranges))
 
     def pools() -> dict[Limit, PoolUse]:
         # The owners of some pools are created below, and need this function first.
@@ -122,6 +124,7 @@ def make_site(
         max_message_bytes(settings.max_request_bytes),
         certificates_are_optional=guard is not None and guard.certificates_are_optional,
         turns_away=database.health.turns_clients_away,
+        max_held_bytes=sizes.responses,
     )
     owners = MemberPools(
         database=database,
@@ -144,6 +147,7 @@ def make_site(
             site.unsent,
             settings.idle_seconds,
             limit_hits,
+            max_held_bytes=sizes.http2_requests,
         )
         database.add_batch_listener(http2)
         return http2
@@ -175,6 +179,8 @@ def make_site(
         stop_work=deletions.stop,
         reserved_connections=settings.reserved_connections,
         pools=pools,
+        body_bytes=sizes.bodies,
+        unsent_bytes=sizes.unsent,
     )
     site.histograms[SAMPLED_ROUTE] = Histogram()  # exported even without a sample
     return site

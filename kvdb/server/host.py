@@ -26,10 +26,16 @@ from kvdb.http.port import BACKLOG, ImmediateWritePort
 from kvdb.server.logs import events as logs
 from kvdb.server.logs.destinations import Stream
 from kvdb.server.logs.queue import LogQueue
+from kvdb.server.memory.budget import (
+    ENGINE_CACHE,
+    UNLIMITED,
+    WRITE_BUFFER,
+    MemoryBudget,
+)
 from kvdb.server.open_files import file_limit, store_files
 from kvdb.server.systemd import READY, STOPPING, notify, status_line
 from kvdb.store.engine.base import Engines
-from kvdb.store.engine.rocks import RocksEngines
+from kvdb.store.engine.rocks import EngineMemory, RocksEngines
 from kvdb.tls.reload import Files, RealFiles
 from kvdb.wal.filesystem import FileSystem, RealFileSystem
 from kvdb.wal.sync_thread import OneThread
@@ -116,10 +122,14 @@ class Machine:
     and the time of day.  It changes nothing that the rest of the process shares.
 
     @ivar reactor: the reactor that runs the member.
+    @param memory: sizes the buffers and the cache of the storage engine.
     """
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: Any, memory: MemoryBudget = UNLIMITED) -> None:
         self.reactor = reactor
+        self._engine_memory = EngineMemory(
+            memory.size_of(WRITE_BUFFER), memory.size_of(ENGINE_CACHE)
+        )
         self._sync_thread = OneThread(reactor)
         self.filesystem: FileSystem = RealFileSystem(self._sync_thread)
         self.files: Files = RealFiles()
@@ -129,7 +139,11 @@ class Machine:
     def engines(self, directory: str) -> Engines:
         files = store_files(file_limit())
         return RocksEngines(
-            self.filesystem, directory, _in_own_thread, open_files=files
+            self.filesystem,
+            directory,
+            _in_own_thread,
+            open_files=files,
+            memory=self._engine_memory,
         )
 
     def listen(self, port: int, factory: IProtocolFactory, address: str) -> Any:
@@ -176,8 +190,9 @@ class RealHost(Machine):
         logs_json: bool = False,
         namespaces: str | None = None,
         option_names: OptionNames = USUAL_NAMES,
+        memory: MemoryBudget = UNLIMITED,
     ) -> None:
-        super().__init__(reactor)
+        super().__init__(reactor, memory)
         self._log_observer = log_observer
         self._logs_json = logs_json
         self._namespaces = namespaces

@@ -25,6 +25,7 @@ from kvdb.server.config.listen_urls import Listener
 from kvdb.server.config.own_id import why_no_id
 from kvdb.server.config.settings import Settings
 from kvdb.server.logs.events import is_device
+from kvdb.server.memory.cgroup import memory_limit
 from kvdb.server.open_files import reserved_files
 from kvdb.server.security import load_access, load_initial_accounts, load_tls
 from kvdb.server.unix_socket import is_stale
@@ -104,9 +105,12 @@ def check(settings: Settings, owner: tuple[int, int] = NO_OWNER) -> Settings:
 
     @param owner: the user and group that the member will run as (`twistd --uid`).  New
         directories are given to them.
-    @return: the settings, with the addresses of the listeners resolved.
+    @return: the settings, with the addresses of the listeners resolved, and without
+        `--memory`, with the limit of the process's cgroup.
     @raise StartupError: a check has failed; the message says what to do.
     """
+    if settings.memory.mib is None and (limit := memory_limit()):
+        settings = settings.with_memory(limit[0] >> 20, limit[1])
     _check_files(settings)
     if not os.path.exists(f"{settings.data_dir}/log") and (why := why_no_id(settings)):
         raise StartupError(why)

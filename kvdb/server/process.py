@@ -1,6 +1,6 @@
 """
-The settings of the whole process: the global reactor, signals, threads and the garbage
-collector.
+The settings of the whole process: the global reactor, signals, threads, the allocator
+and the garbage collector.
 
 Only a member that has the process to itself changes these settings.  A caller that
 passes its own reactor to `makeService`, as tests do, keeps the process as it is.
@@ -18,6 +18,7 @@ from typing import Any, Final
 from twisted.internet.error import ReactorNotRunning
 
 from kvdb.client.network.resolver import Resolver
+from kvdb.server.memory.allocator import limit_arenas
 from kvdb.server.reactor import global_reactor
 from kvdb.server.termination import terminate
 
@@ -33,6 +34,7 @@ COLLECT_AFTER: Final = (10_000, 20, 50)
 
 def set_up_process() -> Any:
     """Prepare this process to run one member, and return the global reactor."""
+    limit_arenas()
     reactor = global_reactor()
     sys.setswitchinterval(SWITCH_SECONDS)
     # Objects that exist now are permanent, and most later ones are freed by reference

@@ -76,6 +76,7 @@ from kvdb.server.join_service import JoinService
 from kvdb.server.listeners import Listeners
 from kvdb.server.logs import events as logs
 from kvdb.server.logs.queue import LogQueue
+from kvdb.server.memory.allocator import Trimmer
 from kvdb.server.metrics.exposition import Metrics
 from kvdb.server.metrics.recent_rates import RecentRates
 from kvdb.server.open_files import LAST_FILES_OF_PEERS, GuardedFactory
@@ -432,6 +433,7 @@ class HTTPService(Service):
             origins=Origins(settings.allowed_origins),
             refuses_v2=settings.is_started_as_etcd,
             option_names=settings.option_names,
+            pool_sizes=settings.pool_sizes,
         )
         peers = self._node_service.peers
         assert peers is not None, "the node has its connections"
@@ -479,6 +481,8 @@ class HTTPService(Service):
             self._servers.append((probes, site))
             for listener in settings.metrics_listeners:
                 probes.open(listener, site)
+        if settings.memory.mib is not None:
+            log.info("{summary}", summary=settings.memory.summary())
         for warning in self._node_service.warnings():
             log.warn("WARNING: {warning}", warning=warning)
 
@@ -720,8 +724,8 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
 
     @raise SystemExit: with the reason, if a check fails.
     """
-    connection_capacity = None
-    if reactor is None:
+    connection_capacity, owns_process = None, reactor is None
+    if owns_process:
         reactor = set_up_process()
         connection_capacity = allow_open_files()
     settings = evolve(options.settings(), room_for_connections=connection_capacity)
@@ -744,8 +748,11 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
         logs_json=options["log-format"] == logs.JSON,
         namespaces=options["log-namespaces"],
         option_names=settings.option_names,
+        memory=settings.memory,
     )
     kvdb = Kvdb(settings, host, process_log)
+    if owns_process:
+        Trimmer(reactor, host.in_thread).setServiceParent(kvdb)
     if is_managed():
         notifier = StatusNotifier(
             reactor, host.notify, kvdb.progress, watchdog_seconds()

@@ -27,6 +27,7 @@ from kvdb.server.config.own_id import listed_id, why_no_id
 from kvdb.server.config.settings import Settings
 from kvdb.server.held_back import HeldBackNote, undo_founding
 from kvdb.server.host import Host
+from kvdb.server.memory.budget import RANGE_CACHE
 from kvdb.server.preflight import StartupError
 from kvdb.store.commands import Member
 from kvdb.store.engine.rocks import current_engine
@@ -295,7 +296,9 @@ class StoreService(Service):
         directory = f"{self._settings.data_dir}/store"
         instance = InstanceFile(self._host.filesystem, directory)
         instance.check(identity.instance_id, log_.directory)
-        store = Store.open(self._host.engines(directory))
+        store = Store.open(
+            self._host.engines(directory), self._settings.memory.size_of(RANGE_CACHE)
+        )
         cluster = dict(self._settings.cluster)
         is_empty = store.applied_index == 0 and log_.last_index() == 0
         # A joining member may know its cluster and have none of its data yet: only an

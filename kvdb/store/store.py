@@ -104,6 +104,7 @@ from kvdb.store.membership.member_rules import TRANSIENT, refusal, update_refusa
 from kvdb.store.membership.members import MemberTable
 from kvdb.store.membership.replacements import Replacement
 from kvdb.store.pair_kinds import check_kinds, kind_of
+from kvdb.store.ranges import block_cache
 from kvdb.store.ranges.key_index import KeyIndex
 from kvdb.store.releases import (
     ALARM_STOPS_GRANTS,
@@ -198,6 +199,7 @@ class Store(StoreReads):
     @ivar time_limit: called when a slice of applying, reading, counting or sweeping
         begins, and returns a function that tells whether the slice must end.  It has no
         effect on any result.
+    @ivar range_cache_bytes: the size of the cache of often read ranges.
     """
 
     engines: Engines
@@ -212,18 +214,23 @@ class Store(StoreReads):
     time_limit: Callable[[], Callable[[], bool]] = field(
         default=lambda: never_over, init=False
     )
+    range_cache_bytes: int = field(
+        factory=lambda: block_cache.MAX_HOT_BYTES, kw_only=True
+    )
     _pace: Pace = field(factory=Pace, init=False)
     _preparing: Work[Prepared] | None = field(default=None, init=False)
 
     @classmethod
-    def open(cls, engines: Engines) -> Store:
+    def open(cls, engines: Engines, range_cache_bytes: int | None = None) -> Store:
         """
         Open the store that is kept in the directory `engines`, in the storage engine
         that is marked as in use.
 
         @raise StoreFormatError: a later release wrote the store.
         """
-        store, engine = cls(engines), engines.open()
+        store = cls(engines)
+        store.range_cache_bytes = range_cache_bytes or store.range_cache_bytes
+        engine = engines.open()
         try:
             store._load(engine)
         except EngineCorrupt:
@@ -267,7 +274,13 @@ class Store(StoreReads):
         self.leases = LeaseTable.load(engine)
         self.alarms = AlarmTable.load(engine)
         self.accounts = AccountTable.load(engine)
-        keys = KeyIndex(self._batch, self._history, revision, self._begin_slice)
+        keys = KeyIndex(
+            self._batch,
+            self._history,
+            revision,
+            self._begin_slice,
+            self.range_cache_bytes,
+        )
         self._keys = Keyspace(
             self._batch, self._history, self.leases, self.rolling_hash, keys, revision
         )

@@ -10,6 +10,7 @@ from kvdb.server.config import shared_options
 from kvdb.server.config.option_help import Option
 from kvdb.server.config.option_sources import variable_name
 from kvdb.server.config.options import GROUPS, OBSOLETE
+from kvdb.server.memory import budget
 
 _CODE: Final = re.compile(
     r"""
@@ -43,6 +44,22 @@ def compared() -> str:
         f"* By their value: {values}.\n"
         f"* By whether a file is given, whatever its path: {files}.\n"
     )
+
+
+def memory_table() -> str:
+    """Return the table of the sizes that follow from `--memory`."""
+    small = budget.MemoryBudget(budget.SMALL_MIB, budget.OPTION)
+    lines = [
+        f"| size in MiB of | with {budget.SMALL_MIB} MiB"
+        f" | from {budget.AMPLE_MIB} MiB on | kind |",
+        "| --- | ---: | ---: | --- |",
+        *(
+            f"| {part.what} | {small.size_of(part) >> 20} | {part.usual >> 20}"
+            f" | {'pool' if part.is_pool else 'cache'} |"
+            for part in budget.PARTS
+        ),
+    ]
+    return "".join(f"{line}\n" for line in lines)
 
 
 def _table(options: Iterable[Option]) -> str:

@@ -36,8 +36,7 @@ class IntakeTests(SynchronousTestCase):
     """`BodyQuota`."""
 
     def setUp(self) -> None:
-        self.patch(body_quota, "MAX_BODIES_BYTES", 10)
-        self.quota = BodyQuota()
+        self.quota = BodyQuota(max_bytes=10)
         self.senders = [Sender() for _ in range(5)]
 
     def test_bodies_are_admitted_in_order(self) -> None:

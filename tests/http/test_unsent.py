@@ -339,8 +339,6 @@ class ManyConnections(SynchronousTestCase):
         self.assertLessEqual(unsent, 6 * ONE_ANSWER)
 
     def test_quota_of_unsent_bytes(self) -> None:
-        self.patch(unsent_module, "MAX_UNSENT_BYTES", 10)
-
         class One:
             def __init__(self) -> None:
                 self.transport = self
@@ -350,7 +348,7 @@ class ManyConnections(SynchronousTestCase):
                 self.cut = True
 
         warnings: list[None] = []
-        unsent = UnsentQuota(lambda: warnings.append(None))
+        unsent = UnsentQuota(lambda: warnings.append(None), max_bytes=10)
         a: Any = One()
         b: Any = One()
         c: Any = One()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from random import Random
-from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
@@ -74,13 +73,9 @@ class Call:
 def converse(random: Random) -> None:
     """Have one conversation, and check both sides."""
     room = random.choice((1, 150_000, body_quota.MAX_BODIES_BYTES))
-    with patch.object(body_quota, "MAX_BODIES_BYTES", room):
-        _converse(random)
-
-
-def _converse(random: Random) -> None:
     service = Service(random.choice((UnaryEcho, StreamingEcho)))
     server = Server(service)
+    server.site.intake.max_bytes = room
     window = random.choice((1, 7, 1000, 65_535, 1 << 20))
     client = Client(server, window)
     client.reads = random.random() < 0.5

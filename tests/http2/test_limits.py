@@ -18,10 +18,8 @@ from hyperframe.frame import (
     SettingsFrame,
 )
 
-from kvdb.http import body_quota
 from kvdb.http.turns import TURN_SECONDS
 from kvdb.http2 import connection, engine
-from kvdb.http2 import server as servers
 from kvdb.http2.connection import (
     ARRIVE_SECONDS,
     INPUT_PIECE_BYTES,
@@ -350,7 +348,7 @@ def test_incomplete_messages_of_many_connections(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The connection that holds most is closed."""
-    monkeypatch.setattr(servers, "MAX_HELD_REQUEST_BYTES", 10 * SHORT_BYTES)
+    monkeypatch.setattr(server.http2, "max_held_bytes", 10 * SHORT_BYTES)
     part = framed(bytes(SHORT_BYTES - PREFIX))[:-1]
     few, many = attack(server), attack(server)
     few.send(few.request(1) + few.body(1, part[:16_000]))
@@ -424,7 +422,7 @@ def test_long_messages_wait_for_memory(
 ) -> None:
     """Beyond their windows they stay with the client, and none is lost."""
     message = bytes(range(256)) * 2048
-    monkeypatch.setattr(body_quota, "MAX_BODIES_BYTES", 2 * len(message))
+    monkeypatch.setattr(server.site.intake, "max_bytes", 2 * len(message))
     sender = client(server)
     calls = [sender.begin() for _ in range(4)]
     first, *others = calls
@@ -448,7 +446,7 @@ def test_long_messages_wait_for_memory(
 def test_long_messages_are_refused_after_a_while(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(body_quota, "MAX_BODIES_BYTES", 2 * SHORT_BYTES)
+    monkeypatch.setattr(server.site.intake, "max_bytes", 2 * SHORT_BYTES)
     sender = client(server)
     calls = [sender.begin() for _ in range(2)]
     for number in calls:

@@ -24,7 +24,6 @@ from kvdb.http.streaming import PIECE_BYTES
 from kvdb.http.tasks import start
 from kvdb.http.turns import Turns
 from kvdb.http2.stream import INTERNAL_ERROR
-from kvdb.node import large_revisions
 from kvdb.node.large_revisions import IDLE_VIEW_SECONDS
 from kvdb.rest.handlers import watch as handler
 from kvdb.store.commands import Compact, Put
@@ -207,8 +206,8 @@ def stalled(world: World, kind: Any) -> Any:
 def test_a_large_revision_is_sent_as_the_client_reads_and_outlasts_a_compaction(
     kind: Any, shape: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(large_revisions, "MAX_CACHED_BYTES", 1)
     world = World(*shape)
+    monkeypatch.setattr(world.watches.large_revisions, "max_cached_bytes", 1)
     client = stalled(world, kind)
     world.compact()
     client.allow(None)

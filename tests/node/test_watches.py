@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import weakref
 from collections.abc import Sequence
 from typing import Any
 
@@ -546,3 +547,16 @@ def test_a_revision_that_is_advanced_within_an_entry():
     late = world.listen(100, replaced=True)
     world.turns()
     assert [change.replaced.value for change in late.changes] == [b"1"]
+
+
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_an_ended_watch_is_freed_without_the_garbage_collector(is_cancelled):
+    watches, heard = Watches(Store.open(MemoryEngines()), Clock()), Heard()
+    heard.watch = watches.watch(Selection(one_key(b"/a")), None, heard)
+    if is_cancelled:
+        heard.watch.cancel()
+    else:
+        watches.end_all(Unavailable("the member stops"))
+    listener = weakref.ref(heard)
+    del heard
+    assert listener() is None

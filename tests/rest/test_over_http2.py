@@ -7,13 +7,13 @@ import pytest
 from kvdb.common.key_range import with_prefix
 from kvdb.etcd.messages import WatchRequest
 from kvdb.etcd.transports.framing import frame
-from kvdb.http import response_room, unsent
+from kvdb.http import unsent
 from kvdb.http.site import HTTP_UNREAD_SECONDS
 from kvdb.http.web_pages import Hosts
 from kvdb.http2 import connection
 from kvdb.http2.stream import CANCEL, FULL_BYTES, INTERNAL_ERROR
 from kvdb.node import watches
-from kvdb.rest.context import RestSettings
+from kvdb.rest.context import PoolSizes, RestSettings
 from kvdb.store.releases import NEWEST
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from tests.http2.memory import Client, Response, Server, Wire
@@ -30,6 +30,11 @@ def server():
 @pytest.fixture
 def client(server):
     return Client(server).exchange()
+
+
+def with_unsent_quota(size):
+    server = Server(None, settings=RestSettings(pool_sizes=PoolSizes(unsent=size)))
+    return server, Client(server).exchange()
 
 
 def begin(client, method, path, headers=(), end=True):
@@ -206,8 +211,8 @@ def test_the_gateway_streams(client):
     assert b'"b25l"' in watch.body
 
 
-def test_unread_responses_cost_their_streams_only(server, client, monkeypatch):
-    monkeypatch.setattr(unsent, "MAX_UNSENT_BYTES", 3 * MIB)
+def test_unread_responses_cost_their_streams_only(server, client):
+    server.site.unsent.max_bytes = server.site.unsent_streams.max_bytes = 3 * MIB
     ask(client, "PUT", "/a", bytes(MIB))
     client.reads = False
     responses = [ask(client, "GET", "/a") for _ in range(6)]
@@ -244,11 +249,8 @@ def test_a_congested_connection_waits_instead_of_exhausting_the_quota(server, cl
 
 
 @pytest.mark.parametrize("length", [MIB // 8, MIB // 32])
-def test_reads_that_one_barrier_releases_all_arrive(
-    server, client, monkeypatch, length
-):
-    monkeypatch.setattr(unsent, "MAX_UNSENT_BYTES", MIB // 2)
-    monkeypatch.setattr(response_room, "MAX_RESERVED_BYTES", MIB // 4)
+def test_reads_that_one_barrier_releases_all_arrive(monkeypatch, length):
+    server, client = with_unsent_quota(MIB // 2)
     monkeypatch.setattr(connection, "CONNECTION_FULL_BYTES", MIB // 8)
     ask(client, "PUT", "/a", bytes(length))
     server.database.hold = True
@@ -261,9 +263,8 @@ def test_reads_that_one_barrier_releases_all_arrive(
     assert not server.site.limit_hits.counts
 
 
-def test_ranges_of_the_gateway_wait_for_room_too(server, client, monkeypatch):
-    monkeypatch.setattr(unsent, "MAX_UNSENT_BYTES", MIB // 2)
-    monkeypatch.setattr(response_room, "MAX_RESERVED_BYTES", MIB // 4)
+def test_ranges_of_the_gateway_wait_for_room_too():
+    _, client = with_unsent_quota(MIB // 2)
     ask(client, "PUT", "/a", bytes(MIB // 8))
     client.reads = False
     body = b'{"key": "L2E="}'
@@ -275,8 +276,8 @@ def test_ranges_of_the_gateway_wait_for_room_too(server, client, monkeypatch):
     assert all(json.loads(one.body)["count"] == "1" for one in responses)
 
 
-def test_reads_that_wait_for_room_hold_back_nobody_else(server, client, monkeypatch):
-    monkeypatch.setattr(response_room, "MAX_RESERVED_BYTES", MIB)
+def test_reads_that_wait_for_room_hold_back_nobody_else():
+    server, client = with_unsent_quota(2 * MIB)
     ask(client, "PUT", "/a", bytes(MIB))
     client.reads = False
     first, second, third = (begin(client, "GET", "/a") for _ in range(3))

@@ -159,6 +159,10 @@ async def _print_status(session: Session) -> int:
         if view.backup is not None:
             session.line(_backup_line(view.backup))
             break
+    for view in views:
+        if view.memory_mib is not None:
+            source = printable(view.memory_source or "")
+            session.line(f"memory, member {view.id}: {view.memory_mib} MiB ({source})")
     # A member's own status is newer than its last report to the leader.
     conditions = {one.id: one.conditions for one in members}
     conditions |= {view.id: view.conditions for view in views}

@@ -157,6 +157,7 @@ class GrpcService:
         not log in a call from a web page, for which a browser presents it by itself.
     @ivar turns_away: returns whether the refusal of a call drains its connection,
         because another member would serve the client better.
+    @ivar max_held_bytes: the limit on the responses that wait to be written in pieces.
     """
 
     def __init__(
@@ -169,8 +170,10 @@ class GrpcService:
         *,
         certificates_are_optional: bool = False,
         turns_away: Callable[[], bool] = lambda: False,
+        max_held_bytes: int = MAX_HELD_RESPONSE_BYTES,
     ) -> None:
         self.turns_away = turns_away
+        self.max_held_bytes = max_held_bytes
         self._max_message_bytes = max_message_bytes
         self._certificates_are_optional = certificates_are_optional
         self.ledger = ledger or Ledger(clock, LimitHits(clock))
@@ -247,15 +250,15 @@ class GrpcService:
 
     def pool_use(self) -> PoolUse:
         """Return the bytes of large responses that are unread, and their limit."""
-        return PoolUse(self._held_bytes, MAX_HELD_RESPONSE_BYTES)
+        return PoolUse(self._held_bytes, self.max_held_bytes)
 
     def hold(self, body: bytes) -> LongResponse | None:
         """
         Wrap a serialized response so that it is written as the client reads.  Return
-        None if holding it would exceed `MAX_HELD_RESPONSE_BYTES`.
+        None if holding it would exceed `max_held_bytes`.
         """
         length = len(body)
-        if self._held_bytes + length > MAX_HELD_RESPONSE_BYTES:
+        if self._held_bytes + length > self.max_held_bytes:
             return None
         self._held_bytes += length
 

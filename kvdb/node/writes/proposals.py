@@ -152,6 +152,7 @@ class Proposals:
     session: int
     timeout: float
     clock: IReactorTime
+    max_queued_bytes: int = field(default=MAX_QUEUED_BYTES, kw_only=True)
     requeued: int = 0
     queued_bytes: int = 0
     passed_bytes: int = 0
@@ -178,7 +179,10 @@ class Proposals:
 
         @raise Unavailable: too many proposals are waiting.
         """
-        if len(self._queue) >= MAX_WAITING or self.queued_bytes >= MAX_QUEUED_BYTES:
+        if (
+            len(self._queue) >= MAX_WAITING
+            or self.queued_bytes >= self.max_queued_bytes
+        ):
             self.failed["busy"] += 1
             raise Unavailable(
                 f"{len(self._queue)} writes are already waiting",

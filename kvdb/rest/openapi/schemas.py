@@ -398,6 +398,12 @@ _STATUS: Final[dict[str, Json]] = {
             "alarms": array(string(), "Problems that require action."),
             "warnings": array(string(), "Less urgent problems."),
             "sync_interval": number("Seconds between syncs; 0 syncs every write."),
+            "memory_mib": nullable(
+                integer("The memory for which it is sized; null without a limit.")
+            ),
+            "memory_source": nullable(
+                string("`--memory`, or the file of the cgroup that has that limit.")
+            ),
             "free_member_id": nullable(integer("The lowest id that was never used.")),
         },
         {

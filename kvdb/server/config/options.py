@@ -61,6 +61,7 @@ from kvdb.server.config.option_sources import (
 from kvdb.server.config.settings import Settings
 from kvdb.server.config.shared_options import option_checksums
 from kvdb.server.logs.events import FORMATS, FORMER_NAMESPACES, LEVELS
+from kvdb.server.memory.budget import OPTION as MEMORY_OPTION
 from kvdb.server.preflight import (
     MAX_CONNECTIONS_LIMIT,
     StartupError,
@@ -93,6 +94,9 @@ MAX_SYNC_INTERVAL: Final = 10_000
 
 MAX_LEADER_PRIORITY: Final = 1_000_000
 """The highest `--leader-priority`."""
+
+MIN_MEMORY_MIB: Final = 128
+"""The lowest `--memory`, which an idle member almost fills."""
 
 MAX_IDLE_SECONDS: Final = 86_400
 """The highest value of `--idle-timeout`, in seconds."""
@@ -367,6 +371,14 @@ GROUPS: Final = {
         ),
     ),
     "Limits": (
+        Option(
+            "memory",
+            "MIB",
+            "The memory that this member should stay within, from which its caches,"
+            " buffers and pools take their sizes.",
+            amount_parser(MIN_MEMORY_MIB, 10**9, "MiB"),
+            otherwise="the limit of its container or systemd unit, for caches only",
+        ),
         Option(
             "max-key-bytes",
             "BYTES",
@@ -753,7 +765,7 @@ class Options(usage.Options):
         is_by_time = isinstance(history, timedelta)
         rejoin = bool(self["rejoin"])
         is_unlisted = own_id.listed_id(self["cluster"], url) is None
-        return Settings(
+        settings = Settings(
             # The id changes with each replacement, so only the URL names the member.
             node_id=NO_NODE if rejoin else node_id,
             cluster=self["cluster"],
@@ -810,3 +822,5 @@ class Options(usage.Options):
                 shared_options=option_checksums(self),
             ),
         )
+        mib = self["memory"]
+        return settings if mib is None else settings.with_memory(mib, MEMORY_OPTION)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from kvdb.common.option_names import OptionNames
 from kvdb.common.shared_pool import usual_reserve
@@ -13,7 +13,10 @@ from kvdb.etcd.version import VERSION
 from kvdb.former_names import keep_former_names
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
 from kvdb.node.settings import NodeSettings
+from kvdb.queries.range_query import MAX_KEPT_BYTES
+from kvdb.rest.context import PoolSizes
 from kvdb.server.config.listen_urls import Listener
+from kvdb.server.memory import budget
 from kvdb.store.membership.peer_urls import is_same_place
 from kvdb.tls.settings import TLSFiles
 
@@ -59,6 +62,7 @@ class Settings:
     @ivar max_connections: the configured limit of client connections.
     @ivar room_for_connections: how many client connections the process's limit of open
         files allows; None if not determined.
+    @ivar memory: the memory from which buffers, caches and pools take their sizes.
     @ivar has_automatic_peer_port: whether the system chose the peer port in `cluster`,
         which then differs at every start.  While such a member is the only one, it
         moves to that port if the port in its data is taken.
@@ -100,6 +104,35 @@ class Settings:
     token_ttl: float = 0.0
     is_started_as_etcd: bool = False
     option_names: OptionNames = field(factory=dict)
+    memory: budget.MemoryBudget = budget.UNLIMITED
+
+    def with_memory(self, mib: int, source: str) -> Settings:
+        """Return these settings for `mib` MiB of memory, a figure from `source`."""
+        # Values may arrive in Base64.
+        largest = 2 * max(self.max_value_bytes, self.max_request_bytes)
+        memory = budget.MemoryBudget(mib, source, largest)
+        node = evolve(
+            self.node,
+            max_queued_bytes=memory.size_of(budget.QUEUED_WRITES),
+            max_uncommitted_bytes=memory.size_of(budget.UNCOMMITTED),
+            revision_cache_bytes=memory.size_of(budget.REVISION_CACHE),
+            memory_mib=mib,
+            memory_source=source,
+        )
+        return evolve(self, memory=memory, node=node)
+
+    @property
+    def pool_sizes(self) -> PoolSizes:
+        """The sizes of the pools of bytes that the member's clients share."""
+        size_of = self.memory.size_of
+        return PoolSizes(
+            bodies=size_of(budget.BODIES),
+            http2_requests=size_of(budget.HTTP2_REQUESTS),
+            large_ranges=size_of(budget.RANGES) // MAX_KEPT_BYTES,
+            sorting=size_of(budget.SORTING),
+            responses=size_of(budget.RESPONSES),
+            unsent=size_of(budget.UNSENT),
+        )
 
     def peer_listen_address(self, host: str, port: int) -> tuple[str, int]:
         """Return where to listen for members, given the peer URL's host and port."""
@@ -141,8 +174,10 @@ class Settings:
 
     def warnings(self) -> Iterator[str]:
         """
-        Yield a warning if the limit of open files is too low for `--max-connections`.
+        Yield a warning if the member has very little memory, or if the limit of open
+        files is too low for `--max-connections`.
         """
+        yield from self.memory.warnings()
         if self.connections < self.max_connections:
             yield (
                 f"only {self.connections} client connections are allowed, not"

@@ -11,8 +11,8 @@ Files::
     <directory>/INSTANCE             see `kvdb.wal.instance`
     <directory>/engine-00000001/     RocksDB's own files
 
-Memory is bounded: `WRITE_BUFFER_BYTES` times `WRITE_BUFFERS` for unflushed writes,
-`CACHE_BYTES` for blocks that were read, and 1 to 5% of the store's size, most for short
+Memory is bounded (`EngineMemory`): `WRITE_BUFFERS` buffers for unflushed writes, a
+cache for blocks that were read, and 1 to 5% of the store's size, most for short
 records, for the indexes and filters of at most `OPEN_FILES` files.  Indexes and filters
 are kept outside the cache, where blocks that are read only once would evict them.
 
@@ -34,7 +34,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, cast
 
-from attrs import define, field
+from attrs import define, field, frozen
 from rocksdict import (
     AccessType,
     BlockBasedOptions,
@@ -148,10 +148,23 @@ _CORRUPT: Final = re.compile(r"Corruption|No such file|CURRENT (is missing|names
 _NEWER_FORMAT: Final = re.compile(r"unsupported format_version|unknown tag")
 
 
-def _options(is_bulk: bool = False, open_files: int = OPEN_FILES) -> Options:
+@frozen(slots=True)
+class EngineMemory:
+    """The bytes of each of an engine's write buffers, and of its cache of blocks."""
+
+    write_buffer: int = field(factory=lambda: WRITE_BUFFER_BYTES)
+    cache: int = field(factory=lambda: CACHE_BYTES)
+
+
+def _options(
+    is_bulk: bool = False,
+    open_files: int = OPEN_FILES,
+    memory: EngineMemory | None = None,
+) -> Options:
+    memory = memory or EngineMemory()
     options = Options(raw_mode=True)
     options.create_if_missing(True)
-    options.set_write_buffer_size(WRITE_BUFFER_BYTES)
+    options.set_write_buffer_size(memory.write_buffer)
     options.set_max_write_buffer_number(_OUT_OF_REACH)
     options.set_level_zero_slowdown_writes_trigger(_OUT_OF_REACH)
     options.set_level_zero_stop_writes_trigger(_OUT_OF_REACH)
@@ -181,7 +194,7 @@ def _options(is_bulk: bool = False, open_files: int = OPEN_FILES) -> Options:
     if is_bulk:
         options.set_target_file_size_base(BULK_FILE_BYTES)
     table = BlockBasedOptions()
-    table.set_block_cache(Cache(BULK_CACHE_BYTES if is_bulk else CACHE_BYTES))
+    table.set_block_cache(Cache(BULK_CACHE_BYTES if is_bulk else memory.cache))
     table.set_bloom_filter(10, False)
     table.set_cache_index_and_filter_blocks(False)
     options.set_block_based_table_factory(table)
@@ -337,6 +350,7 @@ class RocksEngine:
     path: str
     is_bulk: bool = False
     open_files: int = OPEN_FILES
+    memory: EngineMemory = field(factory=EngineMemory)
     damage: Damage = field(init=False, factory=Damage)
     _db: Rdict = field(init=False)
     _write_options: Any = field(init=False)  # its stubs are wrong
@@ -345,7 +359,7 @@ class RocksEngine:
     _flush_sequence: int = 0
 
     def __attrs_post_init__(self) -> None:
-        options = _options(self.is_bulk, self.open_files)
+        options = _options(self.is_bulk, self.open_files, self.memory)
         is_cramped = may_be_cramped(self.path)
         options.set_disable_auto_compactions(is_cramped)
         # Also passed by name: an existing column family would otherwise be opened with
@@ -454,7 +468,8 @@ class RocksEngine:
 
     @property
     def backlog(self) -> int:
-        part = (self.unflushed_bytes / WRITE_BUFFER_BYTES - 1) / (WRITE_BUFFERS - 1)
+        buffers = self.unflushed_bytes / self.memory.write_buffer
+        part = (buffers - 1) / (WRITE_BUFFERS - 1)
         if part >= 1:
             self._check_background()
         if self._property("num-running-compactions"):  # or waiting would not help
@@ -677,6 +692,7 @@ class RocksEngines:
     _current: RocksEngine | None = None
     is_bulk: bool = field(default=False, kw_only=True)
     open_files: int = field(default=OPEN_FILES, kw_only=True)
+    memory: EngineMemory = field(factory=EngineMemory, kw_only=True)
     _discarded: set[RocksEngine] = field(factory=set, init=False)  # and not yet removed
 
     def open(self) -> Engine:
@@ -709,7 +725,7 @@ class RocksEngines:
             # RocksDB would create an empty database, and remove the old one's manifest,
             # without which nothing can be rescued.
             raise _engine_error(path, ValueError(f"{_CURRENT} is missing"))
-        self._current = RocksEngine(path, self.is_bulk, self.open_files)
+        self._current = RocksEngine(path, self.is_bulk, self.open_files, self.memory)
         return self._current
 
     def _check_unnamed(self) -> None:
@@ -743,7 +759,7 @@ class RocksEngines:
         numbers = [int(name[7:]) for name in names if name.startswith("engine-")]
         path = f"{self.directory}/engine-{max(numbers) + 1:08}"
         try:
-            return RocksEngine(path, self.is_bulk, self.open_files)
+            return RocksEngine(path, self.is_bulk, self.open_files, self.memory)
         except BaseException:
             shutil.rmtree(path, ignore_errors=True)
             raise

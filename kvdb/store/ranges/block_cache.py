@@ -7,7 +7,7 @@ would.  So one pass over the store does not displace the cached blocks, and scat
 short reads do not load a whole block each.
 
 Rules: a cached block has exactly the current records of its keys, because every write
-updates it; the least recently read blocks are dropped at `MAX_HOT_BYTES`.
+updates it; the least recently read blocks are dropped when the cache is full.
 """
 
 from __future__ import annotations
@@ -113,12 +113,14 @@ class BlockCache:
 
     @ivar hot: the cached blocks by first key, the least recently read first.
     @ivar memory: the approximate bytes that the cached blocks use.
+    @ivar max_bytes: the limit on `memory`.
     @ivar _costs: for blocks that are not cached, what reading them has cost so far, in
         records.
     """
 
     hot: OrderedDict[bytes, Records] = field(factory=OrderedDict)
     memory: int = 0
+    max_bytes: int = field(default=MAX_HOT_BYTES, kw_only=True)
     _costs: dict[bytes, int] = field(factory=dict)
 
     def get(self, first: bytes) -> Records | None:
@@ -151,7 +153,7 @@ class BlockCache:
         """Record that a cached block needs `added` more bytes, and keep the limit."""
         block.memory += added
         self.memory += added
-        while self.memory > MAX_HOT_BYTES:
+        while self.memory > self.max_bytes:
             self.drop(next(iter(self.hot)))
 
     def drop(self, first: bytes) -> None:

@@ -36,7 +36,7 @@ from kvdb.store.engine.base import EngineError, Pair, never_over
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision
 from kvdb.store.history import EventPart, History, history_key
-from kvdb.store.ranges.block_cache import BlockCache, Records
+from kvdb.store.ranges.block_cache import MAX_HOT_BYTES, BlockCache, Records
 from kvdb.store.ranges.key_blocks import KeyBlocks
 from kvdb.store.ranges.past_blocks import PastBlocks, PastRevisions
 from kvdb.store.ranges.range_part import PART_BYTES, PART_KEYS, TIMED_BYTES, RangePart
@@ -87,9 +87,10 @@ class KeyIndex:
         history: History,
         revision: int,
         time_limit: Callable[[], Callable[[], bool]] = lambda: never_over,
+        cache_bytes: int = MAX_HOT_BYTES,
     ) -> None:
         self.time_limit = time_limit
-        self.cache = BlockCache()
+        self.cache = BlockCache(max_bytes=cache_bytes)
         self.blocks = KeyBlocks(self.cache.drop)
         self.is_wanted = False
         self._batch = batch

@@ -29,7 +29,6 @@ from kvdb.etcd.messages import (
     SnapshotRequest,
     SnapshotResponse,
 )
-from kvdb.etcd.transports import rpc
 from kvdb.etcd.transports.framing import PREFIX, frame
 from kvdb.etcd.transports.rpc import DEADLINE_POLL_SECONDS, WHOLE_BYTES, GrpcService
 from kvdb.http.turns import Turns
@@ -308,7 +307,7 @@ def test_a_stream_that_asked_whether_it_is_full_is_resumed(server: Server) -> No
 def test_a_large_response_is_sent_as_its_client_reads(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rpc, "MAX_HELD_RESPONSE_BYTES", 3 * WHOLE_BYTES)
+    monkeypatch.setattr(server.grpc, "max_held_bytes", 3 * WHOLE_BYTES)
     server.answer = PutResponse(prev_kv={"value": bytes(2 * WHOLE_BYTES)})  # type: ignore[arg-type]
     calls = [server.call(PUT) for _ in range(4)]
     for number in (0, 1, 3):

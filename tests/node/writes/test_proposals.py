@@ -83,7 +83,7 @@ class ProposalsTests(Case):
         self.assertEqual(self.proposed(), [entries])
 
     def test_the_queue_is_bounded_after_any_outcome(self) -> None:
-        self.patch(proposals, "MAX_QUEUED_BYTES", 4)
+        self.proposals.max_queued_bytes = 4
         for _ in range(3):  # refused by a leader, expired, proposed
             refused = self.submit(b"four", now=0.0)
             self.assertRaises(Unavailable, self.submit, b"x")
@@ -269,7 +269,7 @@ class ProposalsTests(Case):
         self.submit(b"b")
         self.assertRaises(Unavailable, self.submit, b"c")
         self.patch(proposals, "MAX_WAITING", 10)
-        self.patch(proposals, "MAX_QUEUED_BYTES", 2)
+        self.proposals.max_queued_bytes = 2
         self.assertRaises(Unavailable, self.submit, b"c")
         self.proposals.offer(self.batches.append, 3)
         self.submit(b"c")
