@@ -7,7 +7,8 @@ Runs three real members on disks of 1 GiB under the workload of `tests.year.work
 
 The members have a continuous backup, and one program leaks watches on each of them.
 The exit status is 1 if another client gets an error, a member ends, the leak is never
-refused, or the backup has a gap or cannot restore the last revision.  It is 2 if the
+refused, the backup has a gap or cannot restore the last revision, or a member uses too
+much or ever more of a resource (`tests.year.levels`).  It is 2 if the
 namespaces that the disks need are not permitted.
 """
 
@@ -33,9 +34,10 @@ from twisted.python.failure import Failure
 from kvdb.client.network.exchange import HTTPRequest, NoResponse
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.embed import Option
+from kvdb.store.leases import MAX_ABANDONED_LEASES
 from tests.chaos.network import entry
 from tests.support.kvdbctl import KVDBCTL
-from tests.year import http_work
+from tests.year import http_work, levels
 from tests.year.etcd_calls import GrpcChannel
 from tests.year.etcd_work import EtcdOperations
 from tests.year.small_disks import Cluster, Member, cluster_on_small_disks
@@ -50,8 +52,12 @@ MIB: Final = 1 << 20
 DISK_BYTES: Final = 1024 * MIB
 """The size of each member's disk, which is the least that the manual asks for."""
 
-MEMBER_OPTIONS: Final = {"backup_full_interval": "5m", "backup_retention": "10m"}
-"""Times so short that the backup reaches its steady size within the run."""
+MEMBER_OPTIONS: Final = {
+    "backup_full_interval": "5m",
+    "backup_retention": "10m",
+    "memory": 256,
+}
+"""Times and sizes that let the backup and the caches fill in the first quarter."""
 
 ROUND_SECONDS: Final = 20
 """Seconds for one round through all operations.  This sets the run's CPU load."""
@@ -111,6 +117,7 @@ class Soak:
 
     @ivar error_count: the number of errors so far, of clients and of the run's checks.
     @ivar last_revision: the revision when the workload ended; 0 until then.
+    @ivar levels: what the members have used.
     """
 
     def __init__(
@@ -118,6 +125,7 @@ class Soak:
     ) -> None:
         self.error_count = 0
         self.last_revision = 0
+        self.levels = levels.Levels()
         self._reactor = reactor
         self._cluster = cluster
         self._seconds = options.minutes * 60
@@ -162,11 +170,18 @@ class Soak:
         background = [self._start(leak.run()) for leak in self._leaks]
         background.append(self._start(self._show_progress()))
         working = self._start(self._workload.run())
+        is_long = self._seconds >= 4 * 60 * levels.FILLED_MINUTES
         for quarter in (1, 2, 3, 4):
             while (left := self._seconds * quarter / 4 - self._elapsed()) > 0:
                 await deferLater(self._reactor, min(left, 1))
-                self._sample_members()
+                self._sample_members(quarter)
             await self._report(quarter)
+            if is_long and quarter == 2:
+                self._check_filled()
+        if not is_long:
+            self.say("the run is too short to judge growth")
+        for fault in self.levels.faults(judges_growth=is_long):
+            self.fail(fault)
         self._workload.stop()
         await working
         for task in background:
@@ -192,12 +207,26 @@ class Soak:
 
         return Deferred.fromCoroutine(coroutine).addErrback(failed)
 
-    def _sample_members(self) -> None:
+    def _check_filled(self) -> None:
+        """Fail a run whose workload was too slow to fill the leases and the disks."""
+        counts = self._workload.counts
+        written = counts["rewrite_large_value"] * LARGE_BYTES
+        if counts["rewrite_with_ttl"] < MAX_ABANDONED_LEASES or written < DISK_BYTES:
+            self.fail("the machine is too slow to fill the members in half of the run")
+
+    def _sample_members(self, quarter: int) -> None:
         for member, peak in self._peak_disk_bytes.items():
             if not member.process.is_running:
                 ending = member.process.wait(1)
                 raise RuntimeError(f"member {member.id} has ended: {ending}")
             self._peak_disk_bytes[member] = max(peak, member.disk_bytes())
+        members = self._cluster.members
+        used = {
+            levels.MEMORY: [one.memory_bytes() / MIB for one in members],
+            levels.DISK: [one.disk_bytes() / MIB for one in members],
+            levels.FILES: [one.open_files() for one in members],
+        }
+        self.levels.add(quarter, used)
 
     async def _show_progress(self) -> None:
         members, counts = self._cluster.members, self._workload.counts
@@ -353,7 +382,7 @@ def run(options: argparse.Namespace) -> int:
             soak.fail("the run has ended early")
         else:
             verify_backup(soak, cluster)
-    print(soak.table())
+    print(soak.table(), *soak.levels.lines(), sep="\n")
     print(f"FAILED: {soak.error_count} errors." if soak.error_count else "Passed.")
     return 1 if soak.error_count else 0
 
