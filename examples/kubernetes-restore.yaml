@@ -20,8 +20,8 @@ spec:
       image: kvdb:0.5.0
       command: [sleep, infinity]
       resources:
-        requests: {cpu: 500m, memory: 512Mi}
-        limits: {memory: 2Gi}
+        requests: {cpu: 500m, memory: 256Mi}
+        limits: {memory: 512Mi}
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true

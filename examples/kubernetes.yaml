@@ -83,6 +83,10 @@ spec:
             # A member whose volume is lost or corrupt returns by itself.
             - name: KVDB_REJOIN
               value: "true"
+            # The member stays within this many MiB.  The limit below adds room for many
+            # connections, or for one large deletion.
+            - name: KVDB_MEMORY
+              value: "256"
             # Deployments in all namespaces have the same peer URLs, so the token gives
             # each its own cluster id.  If pods of several Kubernetes clusters can reach
             # each other, set a value here that is unique among all of them.
@@ -111,8 +115,8 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
           resources:
-            requests: {cpu: 500m, memory: 512Mi}
-            limits: {memory: 2Gi}
+            requests: {cpu: 500m, memory: 256Mi}
+            limits: {memory: 512Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
