@@ -235,7 +235,7 @@ class NodeStatus:
     @ivar conditions: the names of this member's health conditions, such as `disk-full`
         (`kvdb.health`); empty if it is healthy.
     @ivar backup: the state of continuous backup; None if it is off on this member.
-    @ivar memory_mib: the memory for which the member is sized; None without a limit.
+    @ivar memory_mib: the MiB of memory that the member is sized for; None if unlimited.
     @ivar memory_source: `--memory`, or the file of the cgroup that has that limit.
     """
 

@@ -375,7 +375,7 @@ class Status:
     @ivar backup: the state of continuous backup; None if it is off on this member.
     @ivar fingerprint: tells clusters with the same id apart, as the HTTP API describes;
         empty from release 0.5.0 and earlier.
-    @ivar memory_mib: the memory for which the member is sized; None without a limit.
+    @ivar memory_mib: the MiB of memory that the member is sized for; None if unlimited.
     @ivar memory_source: `--memory`, or the file of the cgroup that has that limit.
     """
 

@@ -50,10 +50,10 @@ from kvdb.telemetry.limits import Limit
 
 log = Logger(namespace="kvdb.rest")
 
-_BACKLOG_BYTES: Final = 8 << 20
-"""Bytes of responses waiting on all HTTP/2 streams, above which a connection whose send
-buffer is full starts no further requests.  Otherwise a client that asks for many long
-values at once would exhaust the memory allowed for unsent responses."""
+_BACKLOG_SHARE: Final = 1 / 8
+"""The share of the quota for unsent responses on streams above which a connection
+whose send buffer is full starts no further requests.  Otherwise a client that asks for
+many long values at once would exhaust the quota."""
 
 _SHORT_HEAD_BYTES: Final = 2 << 10
 """The most bytes of headers that an HTTP/2 request may have without counting against
@@ -229,7 +229,8 @@ class StreamChannel:
         Whether little enough output is unsent for the HTTP/2 stream to take a response.
         If not, `writable` is called once the client has read more.
         """
-        is_scarce = self.site.unsent_streams.held_bytes > _BACKLOG_BYTES
+        quota = self.site.unsent_streams
+        is_scarce = quota.held_bytes > _BACKLOG_SHARE * quota.max_bytes
         return not (self._stream.is_full or (is_scarce and self._stream.is_congested))
 
     @property

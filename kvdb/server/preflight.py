@@ -105,8 +105,8 @@ def check(settings: Settings, owner: tuple[int, int] = NO_OWNER) -> Settings:
 
     @param owner: the user and group that the member will run as (`twistd --uid`).  New
         directories are given to them.
-    @return: the settings, with the addresses of the listeners resolved, and without
-        `--memory`, with the limit of the process's cgroup.
+    @return: the settings, with the addresses of the listeners resolved.  If `--memory`
+        is not given, they have the limit of the process's cgroup.
     @raise StartupError: a check has failed; the message says what to do.
     """
     if settings.memory.mib is None and (limit := memory_limit()):

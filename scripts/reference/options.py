@@ -55,7 +55,7 @@ def memory_table() -> str:
         "| --- | ---: | ---: | --- |",
         *(
             f"| {part.what} | {small.size_of(part) >> 20} | {part.usual >> 20}"
-            f" | {'pool' if part.is_pool else 'cache'} |"
+            f" | {'pool' if part.is_pool else 'cache or buffer'} |"
             for part in budget.PARTS
         ),
     ]

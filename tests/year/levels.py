@@ -34,7 +34,7 @@ class Resource:
 
 
 MEMORY: Final = Resource("memory, MiB", 300, 0.05)
-"""The members' `--memory`, and what their 20,000 watches and leases take beyond it."""
+"""Its ceiling is the members' `--memory`, plus what 20,000 watches and leases take."""
 
 DISK: Final = Resource("disk, MiB", 900, 0.10)
 FILES: Final = Resource("open files", 200, 0.10)

@@ -7,8 +7,8 @@ Runs three real members on disks of 1 GiB under the workload of `tests.year.work
 
 The members have a continuous backup, and one program leaks watches on each of them.
 The exit status is 1 if another client gets an error, a member ends, the leak is never
-refused, the backup has a gap or cannot restore the last revision, or a member uses too
-much or ever more of a resource (`tests.year.levels`).  It is 2 if the
+refused, the backup has a gap or cannot restore the last revision, or a member's use of
+a resource passes a ceiling or keeps growing (`tests.year.levels`).  It is 2 if the
 namespaces that the disks need are not permitted.
 """
 

@@ -255,10 +255,10 @@ class GrpcService:
     def hold(self, body: bytes) -> LongResponse | None:
         """
         Wrap a serialized response so that it is written as the client reads.  Return
-        None if holding it would exceed `max_held_bytes`.
+        None if holding it would exceed `max_held_bytes`, unless no other is held.
         """
         length = len(body)
-        if self._held_bytes + length > self.max_held_bytes:
+        if self._held_bytes and self._held_bytes + length > self.max_held_bytes:
             return None
         self._held_bytes += length
 

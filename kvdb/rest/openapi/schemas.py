@@ -399,7 +399,7 @@ _STATUS: Final[dict[str, Json]] = {
             "warnings": array(string(), "Less urgent problems."),
             "sync_interval": number("Seconds between syncs; 0 syncs every write."),
             "memory_mib": nullable(
-                integer("The memory for which it is sized; null without a limit.")
+                integer("The MiB of memory that the member is sized for, if limited.")
             ),
             "memory_source": nullable(
                 string("`--memory`, or the file of the cgroup that has that limit.")

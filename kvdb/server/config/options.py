@@ -96,7 +96,7 @@ MAX_LEADER_PRIORITY: Final = 1_000_000
 """The highest `--leader-priority`."""
 
 MIN_MEMORY_MIB: Final = 128
-"""The lowest `--memory`, which an idle member almost fills."""
+"""The lowest `--memory`, in MiB.  An idle member takes two thirds of that."""
 
 MAX_IDLE_SECONDS: Final = 86_400
 """The highest value of `--idle-timeout`, in seconds."""

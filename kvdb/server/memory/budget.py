@@ -72,7 +72,7 @@ class Part:
 
 
 WRITE_BUFFER: Final = Part(
-    "each of the engine's write buffers", 12 * MIB, WRITE_BUFFER_BYTES
+    "each of the engine's up to three write buffers", 12 * MIB, WRITE_BUFFER_BYTES
 )
 # The kernel caches the engine's files too, so this cache only saves decompressing.
 ENGINE_CACHE: Final = Part("the engine's cache of blocks", 8 * MIB, CACHE_BYTES)
@@ -100,11 +100,12 @@ RANGES: Final = Part(
 SORTING: Final = Part(
     "sorted ranges", MAX_SORTED_BYTES, MAX_ALL_SORTED_BYTES, is_pool=True
 )
+# A transaction's last read may take its response to twice the limit.
 RESPONSES: Final = Part(
-    "long gRPC responses", MAX_RESPONSE_BYTES, MAX_HELD_RESPONSE_BYTES, is_pool=True
+    "long gRPC responses", 2 * MAX_RESPONSE_BYTES, MAX_HELD_RESPONSE_BYTES, is_pool=True
 )
 UNSENT: Final = Part(
-    "responses that slow clients have not read",
+    "responses that slow clients have not read, for connections and for streams each",
     16 * MIB,
     MAX_UNSENT_BYTES,
     is_pool=True,
@@ -128,7 +129,8 @@ class MemoryBudget:
 
     @ivar mib: the figure in MiB; None if there is no limit.
     @ivar source: where the figure comes from: `OPTION`, or the path of a cgroup's file.
-    @ivar largest_request: the bytes of the largest request that the options allow.
+    @ivar largest_request: the bytes of the largest request that the options allow, in
+        its longest encoding.
     """
 
     mib: int | None = None
@@ -145,7 +147,7 @@ class MemoryBudget:
             return max(_LEAST_CACHE_BYTES, int(share * part.small))
         share = max(0, mib - SMALL_MIB) / (AMPLE_MIB - SMALL_MIB)
         size = part.small + int(share * (part.usual - part.small))
-        # Twice, because responses on HTTP/2 may reserve only half of their pool.
+        # Twice, because a value that is read back over HTTP/2 gets half of `UNSENT`.
         least = min(2 * self.largest_request, part.usual) if part.is_pool else 0
         return max(size, least)
 

@@ -52,6 +52,7 @@ from kvdb.common.key_range import KeyRange
 from kvdb.store.engine.base import (
     FULL_BACKLOG,
     MAX_RESERVE_BYTES,
+    SLOW_BACKLOG,
     Damage,
     Engine,
     EngineCorrupt,
@@ -472,6 +473,10 @@ class RocksEngine:
         part = (buffers - 1) / (WRITE_BUFFERS - 1)
         if part >= 1:
             self._check_background()
+        if FULL_BACKLOG * part >= SLOW_BACKLOG:
+            # RocksDB starts to flush a full buffer only at its next write.  If one
+            # large batch has overfilled the buffer, callers would hold that write back.
+            self.write({})
         if self._property("num-running-compactions"):  # or waiting would not help
             files = int(self._db.property_value("rocksdb.num-files-at-level0") or 0)
             size = self._property("estimate-pending-compaction-bytes")

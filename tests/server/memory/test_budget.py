@@ -3,6 +3,8 @@
 import json
 from itertools import pairwise
 
+from kvdb.queries.range_query import MAX_KEPT_BYTES, SortMemory
+from kvdb.rest import server
 from kvdb.server import preflight
 from kvdb.server.config.options import Options
 from kvdb.server.memory import budget
@@ -27,14 +29,21 @@ def test_no_pool_is_smaller_than_the_largest_request():
     assert all(memory.size_of(part) >= 20 * MIB for part in PARTS if part.is_pool)
 
 
-async def started(directory, *options):
-    """Return a member's status, and the sizes of its caches and of two pools."""
-    nodes = Nodes(directory, 1)
+async def started(directory, monkeypatch, *options):
+    """Return a member's status, and the sizes of its caches and pools."""
+    nodes, made = Nodes(directory, 1), []
+
+    def sort_memory(*arguments):
+        made.append(SortMemory(*arguments))
+        return made[-1]
+
+    monkeypatch.setattr(server, "SortMemory", sort_memory)
     try:
         service = nodes.start(1, *options)
         await nodes.ready(1)
         status = json.loads((await nodes.ask("GET", 1, "/_/status"))[1])
         node, site = service.node_service.node, service.http.site
+        sorting = made[-1]
         caches = {
             budget.WRITE_BUFFER: node.store.engine.memory.write_buffer,
             budget.ENGINE_CACHE: node.store.engine.memory.cache,
@@ -45,6 +54,8 @@ async def started(directory, *options):
             budget.BODIES: site.intake.max_bytes,
             budget.HTTP2_REQUESTS: site.http2.max_held_bytes,
             budget.QUEUED_WRITES: node.pump.proposals.max_queued_bytes,
+            budget.UNCOMMITTED: node.settings.max_uncommitted_bytes,
+            budget.RANGES: sorting.slots.limit * MAX_KEPT_BYTES,
             budget.SORTING: status["pools"][Limit.SORT_MEMORY.label]["limit"],
             budget.RESPONSES: site.calls.max_held_bytes,
             budget.UNSENT: site.unsent.max_bytes,
@@ -57,7 +68,7 @@ async def started(directory, *options):
 @timed
 async def test_the_option_sizes_everything(tmp_path, monkeypatch):
     monkeypatch.setattr(preflight, "memory_limit", lambda: (100 * MIB, "/memory.max"))
-    status, caches, pools = await started(tmp_path, "--memory=256")
+    status, caches, pools = await started(tmp_path, monkeypatch, "--memory=256")
     assert (status["memory_mib"], status["memory_source"]) == (256, "--memory")
     assert caches | pools == {part: part.small for part in caches | pools}
     assert not any("MiB of memory" in warning for warning in status["warnings"])
@@ -66,8 +77,22 @@ async def test_the_option_sizes_everything(tmp_path, monkeypatch):
 @timed
 async def test_a_detected_limit_shrinks_no_pool(tmp_path, monkeypatch):
     monkeypatch.setattr(preflight, "memory_limit", lambda: (150 * MIB, "/memory.max"))
-    status, caches, pools = await started(tmp_path)
+    status, caches, pools = await started(tmp_path, monkeypatch)
     assert (status["memory_mib"], status["memory_source"]) == (150, "/memory.max")
     assert all(size < part.small for part, size in caches.items())
     assert pools == {part: part.usual for part in pools}
     assert any("only 150 MiB of memory" in warning for warning in status["warnings"])
+
+
+@timed
+async def test_writes_go_on_after_one_that_is_larger_than_all_write_buffers(tmp_path):
+    nodes = Nodes(tmp_path, 1)
+    try:
+        nodes.start(1, "--memory=128", "--max-value-bytes=8MiB", "--request-timeout=30")
+        await nodes.ready(1)
+        assert (await nodes.ask("PUT", 1, "/large", bytes(8 * MIB)))[0] == 204
+        engine = nodes.running[1].node_service.node.store.engine
+        await nodes.until(lambda: not engine.backlog)
+        assert (await nodes.ask("PUT", 1, "/small", b"value"))[0] == 204
+    finally:
+        await nodes.end()
