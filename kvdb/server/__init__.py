@@ -19,6 +19,7 @@ The process of a member.  Begin with `service`.
     config/               the options, and the files and variables that give them
     etcd_command/         `kvdb etcd`, which accepts etcd's flags
     logs/                 the format and the destinations of the log
+    memory/               the sizes that follow from `--memory`, and the allocator
     metrics/              the metrics for Prometheus and the dashboard
     rejoin/               what a member with `--rejoin` does once it has lost its data
 """

@@ -135,7 +135,7 @@ def test_each_disk_is_emptied_in_turn_under_a_writer(tmp_path):
             assert {item.key for item in client.list("/n/")} == wanted
         for node in nodes:
             assert sum("was replaced by" in w for w in status(node)["warnings"]) == 3
-            metrics = node.ask("GET", "/_/metrics", headers=login).body
+            metrics = node.ask("GET", "/metrics", headers=login).body
             assert b"kvdb_server_member_replacements_total 3" in metrics
             assert "has lost its data, and is replaced" in node.log
             node.stop()
