@@ -18,7 +18,7 @@ from typing import Any, Final
 from twisted.internet.error import ReactorNotRunning
 
 from kvdb.client.network.resolver import Resolver
-from kvdb.server.memory.allocator import limit_arenas
+from kvdb.server.memory.allocator import limit_arenas, start_trimming
 from kvdb.server.reactor import global_reactor
 from kvdb.server.termination import terminate
 
@@ -47,6 +47,7 @@ def set_up_process() -> Any:
     tolerate_second_stop(reactor)
     reactor.addSystemEventTrigger("before", "startup", _take_interrupts, reactor)
     reactor.addSystemEventTrigger("before", "shutdown", _ignore_signals)
+    reactor.callWhenRunning(start_trimming)
     reactor.installNameResolver(Resolver(reactor.callFromThread))
     return reactor
 

@@ -76,7 +76,6 @@ from kvdb.server.join_service import JoinService
 from kvdb.server.listeners import Listeners
 from kvdb.server.logs import events as logs
 from kvdb.server.logs.queue import LogQueue
-from kvdb.server.memory.allocator import Trimmer
 from kvdb.server.metrics.exposition import Metrics
 from kvdb.server.metrics.recent_rates import RecentRates
 from kvdb.server.open_files import LAST_FILES_OF_PEERS, GuardedFactory
@@ -724,8 +723,8 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
 
     @raise SystemExit: with the reason, if a check fails.
     """
-    connection_capacity, owns_process = None, reactor is None
-    if owns_process:
+    connection_capacity = None
+    if reactor is None:
         reactor = set_up_process()
         connection_capacity = allow_open_files()
     settings = evolve(options.settings(), room_for_connections=connection_capacity)
@@ -751,8 +750,6 @@ def makeService(options: Options, reactor: Any = None) -> Kvdb:
         memory=settings.memory,
     )
     kvdb = Kvdb(settings, host, process_log)
-    if owns_process:
-        Trimmer(reactor, host.in_thread).setServiceParent(kvdb)
     if is_managed():
         notifier = StatusNotifier(
             reactor, host.notify, kvdb.progress, watchdog_seconds()

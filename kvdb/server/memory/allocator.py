@@ -12,13 +12,9 @@ from __future__ import annotations
 
 import ctypes
 import os
-from collections.abc import Callable
+import time
+from threading import Thread
 from typing import Any, Final
-
-from twisted.application.service import Service
-from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import LoopingCall
 
 ARENAS: Final = 2
 """The most arenas of malloc.  With one, the reactor would wait for RocksDB."""
@@ -43,34 +39,17 @@ def limit_arenas() -> None:
         library.mallopt(_M_ARENA_MAX, ARENAS)
 
 
-class Trimmer(Service):
+def start_trimming() -> None:
     """
-    The service that returns the free pages within malloc's arenas to the system.
-
-    @param in_thread: runs a function outside the reactor.
+    Return the free pages within malloc's arenas to the system at intervals, from a
+    thread that ends with the process.  Call this after a daemon's fork.
     """
+    if (library := _glibc()) is None:
+        return
 
-    def __init__(
-        self,
-        clock: IReactorTime,
-        in_thread: Callable[[Callable[[], Any]], Deferred[Any]],
-    ) -> None:
-        self.setName("trimmer")
-        self._library = _glibc()
-        self._timer = LoopingCall(in_thread, self._trim)
-        self._timer.clock = clock
+    def trim_forever() -> None:
+        while True:
+            time.sleep(TRIM_SECONDS)
+            library.malloc_trim(ctypes.c_size_t(0))
 
-    def startService(self) -> None:
-        """Begin to trim at intervals, if the C library can."""
-        super().startService()
-        if self._library is not None:
-            self._timer.start(TRIM_SECONDS, now=False)
-
-    def stopService(self) -> None:
-        """Stop trimming."""
-        super().stopService()
-        if self._timer.running:
-            self._timer.stop()
-
-    def _trim(self) -> None:
-        self._library.malloc_trim(ctypes.c_size_t(0))
+    Thread(target=trim_forever, name="trim", daemon=True).start()
