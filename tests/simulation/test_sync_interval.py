@@ -18,7 +18,16 @@ from kvdb.wal.unsynced import MARK
 INTERVAL = 0.2
 """In seconds: longer than most pauses between faults."""
 
-MAY_LOSE = ("power", "lost", "sync", "bit", "reads", "put back")
+MAY_LOSE = (
+    "power",
+    "lost",
+    "sync",
+    "bit",
+    "reads",
+    "put back",
+    "wiped",
+    "replacement",
+)
 """Parts of the names of faults that may lose unsynced writes."""
 
 
