@@ -9,41 +9,25 @@ with the same signature.
 
 from __future__ import annotations
 
-import os
-from collections.abc import Awaitable
-from typing import Any, Final, Generic, Protocol, TypeVar
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic, Protocol, Self, TypeVar
 
+from kvdb.client.binding import Binding, Openable
 from kvdb.client.leases import KeptLease
 from kvdb.client.locks import Lock
 from kvdb.client.recipes.mapping import Snapshot, SnapshotReader, WatchedMapping
 from kvdb.client.recipes.queue import Job
 from kvdb.client.recipes.registration import Registration
+from kvdb.client.recipes.service import Service
 from kvdb.client.watch import Watch
 from kvdb.former_names import keep_former_names
 
 T = TypeVar("T")
-
-INHERITED: Final = "opened before the process was forked: open it again"
-"""The message for the use of a watch, lease or recipe of a parent process."""
+S = TypeVar("S", bound=Service)
 
 
-class ProcessBound:
-    """The base of the objects that work only in the process that created them."""
-
-    def __init__(self) -> None:
-        self._process = os.getpid()
-
-    @property
-    def _is_inherited(self) -> bool:
-        return self._process != os.getpid()
-
-    def _check_process(self) -> None:
-        """@raise RuntimeError: a parent process created this object."""
-        if self._is_inherited:
-            raise RuntimeError(INHERITED)
-
-
-class Block(Protocol):
+class Block(Openable, Protocol):
     """
     The interface of a watch, kept lease or lock of the Twisted client as an
     asynchronous context manager.
@@ -57,15 +41,50 @@ class Block(Protocol):
 B = TypeVar("B", bound=Block)
 
 
-class Wrapper(ProcessBound, Generic[B]):
+class Wrapper(Generic[B]):
     """
     The base of the adapters that wrap a watch, kept lease or lock of the Twisted client
-    for use in a `with` or `async with` block.
+    for use in a `with` or `async with` block.  `kvdb.client.binding` has the rules for
+    forks and event loops.
     """
 
-    def __init__(self, inner: B) -> None:
-        super().__init__()
-        self._inner = inner
+    def __init__(self, inner: B, reopen: Callable[[], B] | None = None) -> None:
+        """@param reopen: creates `inner` anew for the caller's process and loop."""
+        self._binding: Binding[Any] = Binding(inner, reopen, self._current_loop)
+
+    @staticmethod
+    def _current_loop() -> asyncio.AbstractEventLoop | None:
+        """The caller's event loop, if that is where this kind of object runs."""
+        return None
+
+    @property
+    def _inner(self) -> B:
+        inner: B = self._binding.inner
+        return inner
+
+    def _use(self) -> B:
+        """
+        Return the wrapped object for a call.
+
+        @raise RuntimeError: its process or its event loop is gone.
+        """
+        self._binding.prepare_call()
+        return self._inner
+
+    def _start(self) -> B:
+        """
+        Bind the wrapped object to the caller's process and event loop, and return it
+        for the call that starts it.
+
+        @raise RuntimeError: it was started in a process or on a loop that is gone, and
+            cannot start again.
+        """
+        self._binding.start(self._may_restart)
+        return self._inner
+
+    def _may_restart(self) -> bool:
+        """Whether this object, which was started elsewhere, may start anew here."""
+        return not self._binding.inner._is_open
 
     async def _enter(self, results: list[bool]) -> None:
         """
@@ -84,6 +103,9 @@ class Wrapper(ProcessBound, Generic[B]):
 
 class WatchState(Wrapper[Watch]):
     """The read-only properties that asyncio watches and blocking watches share."""
+
+    def _may_restart(self) -> bool:
+        return False  # a new watch would repeat or miss events
 
     async def _undo_enter(self, error: BaseException) -> None:
         # Closing is final: the next attempt to enter would give a watch without events.
@@ -113,6 +135,16 @@ class WatchState(Wrapper[Watch]):
 class LeaseState(Wrapper[KeptLease]):
     """The properties and checks that the asyncio and blocking `KeptLease` share."""
 
+    def _part_of(self, holder: Wrapper[Lock] | Wrapper[Job]) -> Self:
+        """Make this the lease of a lock or job, wherever that is bound; return it."""
+        self._binding = holder._binding
+        return self
+
+    @property
+    def _inner(self) -> KeptLease:
+        bound: KeptLease | Lock | Job = self._binding.inner
+        return bound.lease if isinstance(bound, (Lock, Job)) else bound
+
     @property
     def id(self) -> str:
         """
@@ -132,7 +164,7 @@ class LeaseState(Wrapper[KeptLease]):
     @property
     def is_lost(self) -> bool:
         """Whether the lease has ended, or could not be renewed in time."""
-        return self._is_inherited or self._inner.is_lost
+        return self._binding.is_gone or self._inner.is_lost
 
     def check(self) -> None:
         """
@@ -140,7 +172,7 @@ class LeaseState(Wrapper[KeptLease]):
 
         @raise LeaseLost: the lease is lost.
         """
-        self._check_process()
+        self._binding.check()
         self._inner.check()
 
 
@@ -164,7 +196,7 @@ class LockState(Wrapper[Lock]):
         """
         Whether the lock was acquired, and has been neither released nor lost since.
         """
-        return not self._is_inherited and self._inner.is_held
+        return not self._binding.is_gone and self._inner.is_held
 
     @property
     def key(self) -> bytes:
@@ -182,18 +214,27 @@ class LockState(Wrapper[Lock]):
         return self._inner.revision
 
 
-class MappingState(Wrapper[WatchedMapping[T]], SnapshotReader[T]):
+class ServiceState(Wrapper[S]):
+    """The base of the adapters for recipes that work until they are closed."""
+
+    def _may_restart(self) -> bool:
+        # A server may need a mapping both before it forks and in each worker.
+        return self._binding.is_gone or super()._may_restart()
+
+
+class MappingState(ServiceState[WatchedMapping[T]], SnapshotReader[T]):
     """The read methods that the asyncio and blocking `WatchedMapping` share."""
 
     def snapshot(self) -> Snapshot[T]:
         """Return the current contents, for reading several keys at one revision."""
-        self._check_process()  # in a child, nothing updates the mapping
+        self._binding.check()
         return self._inner.snapshot()
 
     @property
     def is_connected(self) -> bool:
         """Whether the mapping is connected to a member, and so receives changes."""
-        return not self._is_inherited and self._inner.is_connected
+        binding = self._binding
+        return not (binding.is_gone or binding.is_stalled) and self._inner.is_connected
 
     @property
     def staleness(self) -> float:
@@ -204,7 +245,7 @@ class MappingState(Wrapper[WatchedMapping[T]], SnapshotReader[T]):
         return self._inner.staleness
 
 
-class RegistrationState(Wrapper[Registration]):
+class RegistrationState(ServiceState[Registration]):
     """The properties that the asyncio and blocking `Registration` share."""
 
     @property
@@ -215,7 +256,7 @@ class RegistrationState(Wrapper[Registration]):
     @property
     def is_registered(self) -> bool:
         """Whether the key exists with this process's lease, as far as it can know."""
-        return not self._is_inherited and self._inner.is_registered
+        return not self._binding.is_gone and self._inner.is_registered
 
 
 class JobState(Wrapper[Job]):
@@ -247,7 +288,7 @@ class JobState(Wrapper[Job]):
     @property
     def is_held(self) -> bool:
         """Whether the claim has been neither finished nor lost."""
-        return not self._is_inherited and self._inner.is_held
+        return not self._binding.is_gone and self._inner.is_held
 
 
 async def keep_job(claim: Awaitable[Job | None], jobs: list[Job]) -> None:

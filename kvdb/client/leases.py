@@ -158,6 +158,10 @@ class KeptLease:
         self._is_lost = is_lost
 
     @property
+    def _is_open(self) -> bool:
+        return self._expiry < math.inf
+
+    @property
     def may_exist(self) -> bool:
         """
         Whether the cluster probably still has the lease: it is not lost, or was only

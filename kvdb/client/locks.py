@@ -120,6 +120,10 @@ class Lock:
         """
         return self._state == "held" and not self.lease.is_lost
 
+    @property
+    def _is_open(self) -> bool:
+        return self._state not in ("never acquired", "released")
+
     async def acquire(self, *, timeout: float | None = None) -> bool:
         """
         Wait for the lock, and return whether it was acquired.
@@ -137,7 +141,7 @@ class Lock:
                 timeout = arguments.seconds("timeout", timeout)
                 deadline += timeout
         before = self._state
-        if before not in ("never acquired", "released"):
+        if self._is_open:
             raise RuntimeError(
                 f"lock {self._name!r} is in use ({before}): release it first, or call"
                 " client.lock() for each holder"

@@ -182,6 +182,10 @@ class Watch:
         """Whether the watch is connected to a member now."""
         return self._body is not None
 
+    @property
+    def _is_open(self) -> bool:
+        return not self._closed
+
     def __aiter__(self) -> Watch:
         return self
 

@@ -28,10 +28,12 @@ from kvdb.client.adapters import (
 )
 from kvdb.client.aio.per_loop import PerLoop
 from kvdb.client.arguments import Bytes
+from kvdb.client.binding import LOOP_STOPPED, Binding
 from kvdb.client.errors import OutcomeUnknown
 from kvdb.client.model import Event
 from kvdb.client.recipes import counter, leadership, mapping, queue, registration
 from kvdb.client.recipes.service import Service
+from kvdb.client.recipes.tasks import Flag
 
 T = TypeVar("T")
 S = TypeVar("S", bound=Service)
@@ -54,18 +56,35 @@ async def run(work: Coroutine[Any, Any, T]) -> T:
         raise
 
 
+async def _run_bound(binding: Binding[Any], work: Coroutine[Any, Any, T]) -> T:
+    """
+    Run a coroutine of a bound object on that object's event loop.
+
+    @raise RuntimeError: that is another loop, which is not running.
+    """
+    if binding.is_here or binding.loop is None or not binding.inner._is_open:
+        return await run(work)
+    if binding.is_stalled:
+        work.close()
+        raise RuntimeError(LOOP_STOPPED)
+    running = asyncio.run_coroutine_threadsafe(run(work), binding.loop)
+    return await asyncio.wrap_future(running)
+
+
 class _Block(Wrapper[B]):
     """
     The base of the asyncio watch, kept lease and lock, which supports `async with`.
     """
 
+    @staticmethod
+    def _current_loop() -> asyncio.AbstractEventLoop | None:
+        return asyncio._get_running_loop()
+
     async def _run(self, work: Coroutine[Any, Any, T]) -> T:
-        if self._is_inherited:
-            work.close()
-        self._check_process()
-        return await run(work)
+        return await _run_bound(self._binding, work)
 
     async def __aenter__(self) -> Self:
+        self._start()
         results: list[bool] = []
         try:
             await self._run(self._enter(results))
@@ -76,7 +95,7 @@ class _Block(Wrapper[B]):
         return self
 
     async def __aexit__(self, kind: Any, error: Any, traceback: Any) -> None:
-        await self._run(self._inner.__aexit__(kind, error, traceback))
+        await self._run(self._use().__aexit__(kind, error, traceback))
 
 
 class Watch(_Block[watch.Watch], WatchState):
@@ -96,7 +115,7 @@ class Watch(_Block[watch.Watch], WatchState):
     async def _next(self, whole_revision: bool) -> Sequence[Event]:
         # The task may be cancelled after `run` has its result, so the events are taken
         # only once the task runs again.  Another task may have taken them by then.
-        while await self._run(self._inner._has_events()):
+        while await self._run(self._start()._has_events()):
             if events := self._inner._take(whole_revision):
                 return events
         return []
@@ -111,7 +130,11 @@ class Watch(_Block[watch.Watch], WatchState):
 
     async def close(self) -> None:
         """Close the watch; an iteration in progress ends."""
-        await self._run(self._inner.close())
+        binding = self._binding
+        if binding.is_stalled and not binding.is_inherited:
+            await run(self._inner.close())  # closing a connection needs no loop
+        else:
+            await self._run(self._start().close())
 
 
 class KeptLease(_Block[leases.KeptLease], LeaseState):
@@ -123,8 +146,7 @@ class KeptLease(_Block[leases.KeptLease], LeaseState):
         """
         Return a future that is done when the lease is lost.  The caller may cancel it.
         """
-        self._check_process()
-        return self._inner.when_lost().asFuture(asyncio.get_running_loop())
+        return self._use().when_lost().asFuture(asyncio.get_running_loop())
 
 
 class Lock(_Block[locks.Lock], LockState):
@@ -136,9 +158,11 @@ class Lock(_Block[locks.Lock], LockState):
     @ivar lease: the lease, which is renewed until the end of the block.
     """
 
-    def __init__(self, inner: locks.Lock) -> None:
-        super().__init__(inner)
-        self.lease = KeptLease(inner.lease)
+    def __init__(
+        self, inner: locks.Lock, reopen: Callable[[], locks.Lock] | None = None
+    ) -> None:
+        super().__init__(inner, reopen)
+        self.lease = KeptLease(inner.lease)._part_of(self)
 
     async def acquire(self, *, timeout: float | None = None) -> bool:
         """
@@ -149,6 +173,7 @@ class Lock(_Block[locks.Lock], LockState):
         @raise Unavailable: the cluster did not respond in time.
         @raise RuntimeError: this object holds the lock already, or waits for it.
         """
+        self._start()
         results: list[bool] = []
         try:
             await self._run(self._acquire(timeout, results))
@@ -165,7 +190,7 @@ class Lock(_Block[locks.Lock], LockState):
         @raise LeaseLost: the lock was lost while it was held.
         @raise RuntimeError: the lock was never acquired, or is released already.
         """
-        await self._run(self._inner.release())
+        await self._run(self._use().release())
 
     async def proclaim(self, value: Bytes | str) -> None:
         """
@@ -174,7 +199,7 @@ class Lock(_Block[locks.Lock], LockState):
         @raise LeaseLost: the lock is not held any more.
         @raise RuntimeError: the lock was never acquired.
         """
-        await self._run(self._inner.proclaim(value))
+        await self._run(self._use().proclaim(value))
 
 
 class _Service(_Block[S]):
@@ -186,7 +211,7 @@ class _Service(_Block[S]):
 
     async def close(self) -> None:
         """Stop the recipe's background work, and wait until it has cleaned up."""
-        await self._run(self._inner.close())
+        await self._run(self._use().close())
 
 
 class WatchedMapping(_Service[mapping.WatchedMapping[T]], MappingState[T]):
@@ -213,7 +238,7 @@ class Job(_Block[queue.Job], JobState):
 
     def __init__(self, inner: queue.Job) -> None:
         super().__init__(inner)
-        self.lease = KeptLease(inner.lease)
+        self.lease = KeptLease(inner.lease)._part_of(self)
 
     async def ack(self) -> bool:
         """
@@ -222,7 +247,7 @@ class Job(_Block[queue.Job], JobState):
 
         @return: False if the claim was lost or released, so that the job may run again.
         """
-        return await self._run(self._inner.ack())
+        return await self._run(self._use().ack())
 
     async def release(self, *, delay: float = 0) -> None:
         """
@@ -231,7 +256,7 @@ class Job(_Block[queue.Job], JobState):
         @param delay: seconds for which no worker gets the job.  This call does not wait
             for them, and the delay holds even if this process ends.
         """
-        await self._run(self._inner.release(delay=delay))
+        await self._run(self._use().release(delay=delay))
 
 
 class _Reopening(Generic[T]):
@@ -364,13 +389,32 @@ class Leadership(leadership.Leadership):
         higher for each new leader.
     """
 
+    def __init__(self, lock: locks.Lock, over: Flag) -> None:
+        super().__init__(lock, over)
+        self._binding = Binding(lock, None, asyncio._get_running_loop)
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this process still leads.  Once false, it stays false."""
+        return not self._binding.is_gone and super().is_held
+
+    def check(self) -> None:
+        """
+        Check that this process still leads.
+
+        @raise LeaseLost: the leadership has ended.
+        """
+        self._binding.check()
+        super().check()
+
     async def wait(self, timeout: float | None = None) -> bool:
         """
         Wait until the leadership ends, and return whether it has ended.
 
         @param timeout: the longest time to wait in seconds; by default, no limit.
         """
-        return await run(super().wait(timeout))
+        self._binding.check()
+        return await _run_bound(self._binding, super().wait(timeout))
 
 
 def _call_in_task(function: Callable[[], Any]) -> Deferred[Any]:

@@ -237,6 +237,10 @@ class Job:
         is_over = self._finished.is_set or self._task.ended.is_set
         return not is_over and not self.lease.is_lost
 
+    @property
+    def _is_open(self) -> bool:
+        return not self._task.ended.is_set
+
     async def ack(self) -> bool:
         """
         Remove the job from the queue, because it is done.  During an outage, this call

@@ -29,6 +29,10 @@ class Service(ABC):
         An error may be raised only before that.
         """
 
+    @property
+    def _is_open(self) -> bool:
+        return self._task is not None and not self._task.ended.is_set
+
     async def start(self) -> Self:
         """
         Start the recipe, and return it once it is usable.
@@ -36,7 +40,7 @@ class Service(ABC):
         @raise ClientError: the cluster refused, or did not respond in time.
         @raise RuntimeError: the recipe is running already.
         """
-        if self._task is not None and not self._task.ended.is_set:
+        if self._is_open:
             raise RuntimeError(f"this {type(self).__name__} is running already")
         ready = Flag(self._context.reactor)
 

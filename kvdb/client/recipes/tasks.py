@@ -71,6 +71,8 @@ class Flag:
     def set(self, _: object = None) -> None:
         """Set the flag.  The argument is ignored, so that this can be a callback."""
         self.is_set = True
+        if is_discarded():
+            return  # the waiters are garbage too, and their loop may be closed
         for waiting in tuple(self._waiting):
             self._reactor.callLater(0, _wake, waiting)
 

@@ -25,7 +25,7 @@ from typing import Any, Final, Protocol, TypeVar
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from kvdb.client.adapters import INHERITED
+from kvdb.client.binding import INHERITED
 from kvdb.client.network.loop_reactor import LoopReactor
 from kvdb.client.sync.callers import LOOP_THREAD_NAME, Exiting
 
@@ -146,6 +146,12 @@ class LoopThread:
 
         threading.Thread(target=call, name="kvdb-callback", daemon=True).start()
         return result
+
+
+def runner_here(runner: Runner) -> Runner:
+    """Return `runner`, or in a forked child the thread that takes its place."""
+    is_inherited = isinstance(runner, LoopThread) and runner.is_inherited
+    return loop_thread() if is_inherited else runner
 
 
 def leave(work: Coroutine[Any, Any, object]) -> None:

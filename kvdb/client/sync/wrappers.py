@@ -5,7 +5,9 @@ counterpart of the Twisted client, and runs that in `kvdb.client.sync.loop_threa
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Coroutine, Iterator, MutableSequence, Sequence
+from functools import partial
 from typing import Any, Generic, Self, TypeVar
 
 from kvdb.client import arguments, leases, locks, watch
@@ -16,13 +18,13 @@ from kvdb.client.adapters import (
     LeaseState,
     LockState,
     MappingState,
-    ProcessBound,
     RegistrationState,
     WatchState,
     Wrapper,
     keep_job,
 )
 from kvdb.client.arguments import Bytes
+from kvdb.client.binding import Binding
 from kvdb.client.errors import OutcomeUnknown
 from kvdb.client.listing import BlockingListing
 from kvdb.client.logs import logger
@@ -30,7 +32,7 @@ from kvdb.client.model import Event
 from kvdb.client.network.addresses import Key
 from kvdb.client.recipes import counter, leadership, mapping, queue, registration
 from kvdb.client.recipes.service import Service
-from kvdb.client.sync.loop_thread import LoopThread, Runner, loop_thread
+from kvdb.client.sync.loop_thread import Runner, runner_here
 from kvdb.client.sync.uwsgi import report_unsafe_forks
 
 T = TypeVar("T")
@@ -40,10 +42,21 @@ S = TypeVar("S", bound=Service)
 class _Block(Wrapper[B]):
     """The base of the blocking watch, kept lease and lock, which supports `with`."""
 
-    def __init__(self, inner: B, runner: Runner) -> None:
-        super().__init__(inner)
-        self._runner = runner
+    def __init__(
+        self, inner: B, runner: Runner, reopen: Callable[[], B] | None = None
+    ) -> None:
+        super().__init__(inner, reopen)
+        self._first_runner = runner
         self._patience: float | None = None
+
+    def _run(self, work: Coroutine[Any, Any, T], seconds: float | None = None) -> T:
+        return runner_here(self._first_runner).run(work, seconds)
+
+    def _end(self, close: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        """Run the coroutine that `close` returns, as `Runner.end` does."""
+        if not sys.is_finalizing():  # a forked child that exits has nothing to close
+            work = close()
+            runner_here(self._first_runner).end(work)
 
     def within(self, seconds: float) -> Self:
         """
@@ -54,17 +67,18 @@ class _Block(Wrapper[B]):
         return self
 
     def __enter__(self) -> Self:
+        self._start()
         results: list[bool] = []
         try:
-            self._runner.run(self._enter(results), self._patience)
+            self._run(self._enter(results), self._patience)
         except BaseException as error:
             if results:  # it succeeded just as the caller was interrupted
-                self._runner.end(self._undo_enter(error))
+                self._end(partial(self._undo_enter, error))
             raise
         return self
 
     def __exit__(self, kind: Any, error: Any, traceback: Any) -> None:
-        self._runner.end(self._inner.__aexit__(kind, error, traceback))
+        self._end(lambda: self._use().__aexit__(kind, error, traceback))
 
 
 class Watch(_Block[watch.Watch], WatchState):
@@ -97,7 +111,7 @@ class Watch(_Block[watch.Watch], WatchState):
             timeout = arguments.seconds("timeout", timeout)
         # This thread may be interrupted after the runner has its result, so the events
         # are taken only once this thread runs again.
-        while self._runner.run(self._inner._has_events(), timeout):
+        while self._run(self._start()._has_events(), timeout):
             if events := self._inner._take(whole_revision):
                 return events
         return []
@@ -122,7 +136,7 @@ class Watch(_Block[watch.Watch], WatchState):
 
     def close(self) -> None:
         """Close the watch; an iteration in progress ends."""
-        self._runner.end(self._inner.close())
+        self._end(lambda: self._start().close())
 
 
 class KeptLease(_Block[leases.KeptLease], LeaseState):
@@ -138,9 +152,14 @@ class Lock(_Block[locks.Lock], LockState):
     @ivar lease: the lease, which is renewed until the end of the block.
     """
 
-    def __init__(self, inner: locks.Lock, runner: Runner) -> None:
-        super().__init__(inner, runner)
-        self.lease = KeptLease(inner.lease, runner)
+    def __init__(
+        self,
+        inner: locks.Lock,
+        runner: Runner,
+        reopen: Callable[[], locks.Lock] | None = None,
+    ) -> None:
+        super().__init__(inner, runner, reopen)
+        self.lease = KeptLease(inner.lease, runner)._part_of(self)
 
     def acquire(self, *, timeout: float | None = None) -> bool:
         """
@@ -151,9 +170,10 @@ class Lock(_Block[locks.Lock], LockState):
         @raise Unavailable: the cluster did not respond in time.
         @raise RuntimeError: this object holds the lock already, or waits for it.
         """
+        self._start()
         results: list[bool] = []
         try:
-            self._runner.run(self._acquire(timeout, results), self._patience)
+            self._run(self._acquire(timeout, results), self._patience)
         except BaseException as error:
             if any(results):  # it succeeded just as the caller was interrupted
                 self.__exit__(type(error), error, None)
@@ -167,7 +187,7 @@ class Lock(_Block[locks.Lock], LockState):
         @raise LeaseLost: the lock was lost while it was held.
         @raise RuntimeError: the lock was never acquired, or is released already.
         """
-        self._runner.end(self._inner.release())
+        self._end(lambda: self._use().release())
 
     def proclaim(self, value: Bytes | str) -> None:
         """
@@ -176,7 +196,7 @@ class Lock(_Block[locks.Lock], LockState):
         @raise LeaseLost: the lock is not held any more.
         @raise RuntimeError: the lock was never acquired.
         """
-        self._runner.run(self._inner.proclaim(value))
+        self._run(self._use().proclaim(value))
 
 
 class _Service(_Block[S]):
@@ -189,7 +209,7 @@ class _Service(_Block[S]):
 
     def close(self) -> None:
         """Stop the recipe's background work, and wait until it has cleaned up."""
-        self._runner.end(self._inner.close())
+        self._end(lambda: self._use().close())
 
 
 class WatchedMapping(_Service[mapping.WatchedMapping[T]], MappingState[T]):
@@ -216,7 +236,7 @@ class Job(_Block[queue.Job], JobState):
 
     def __init__(self, inner: queue.Job, runner: Runner) -> None:
         super().__init__(inner, runner)
-        self.lease = KeptLease(inner.lease, runner)
+        self.lease = KeptLease(inner.lease, runner)._part_of(self)
 
     def ack(self) -> bool:
         """
@@ -225,7 +245,7 @@ class Job(_Block[queue.Job], JobState):
 
         @return: False if the claim was lost or released, so that the job may run again.
         """
-        return self._runner.run(self._inner.ack())
+        return self._run(self._use().ack())
 
     def release(self, *, delay: float = 0) -> None:
         """
@@ -234,7 +254,7 @@ class Job(_Block[queue.Job], JobState):
         @param delay: seconds for which no worker gets the job.  This call does not wait
             for them, and the delay holds even if this process ends.
         """
-        self._runner.end(self._inner.release(delay=delay))
+        self._end(lambda: self._use().release(delay=delay))
 
 
 class _Reopening(Generic[T]):
@@ -254,9 +274,7 @@ class _Reopening(Generic[T]):
     @property
     def _runner(self) -> Runner:
         first = self._first_runner
-        if self._reopen and isinstance(first, LoopThread) and first.is_inherited:
-            return loop_thread()
-        return first
+        return runner_here(first) if self._reopen else first
 
     @property
     def _inner(self) -> T:
@@ -367,7 +385,7 @@ class Counter(_Reopening[counter.Counter]):
         return self._runner.run(self._inner.add(amount, retry_of=retry_of))
 
 
-class Leadership(ProcessBound):
+class Leadership:
     """
     One period in which this process leads, as the function of `Client.lead` sees it.
 
@@ -377,7 +395,7 @@ class Leadership(ProcessBound):
     """
 
     def __init__(self, inner: leadership.Leadership, runner: Runner) -> None:
-        super().__init__()
+        self._binding = Binding(inner._lock, None, lambda: None)
         self.key = inner.key
         self.revision = inner.revision
         self._inner = inner
@@ -386,7 +404,7 @@ class Leadership(ProcessBound):
     @property
     def is_held(self) -> bool:
         """Whether this process still leads.  Once false, it stays false."""
-        return not self._is_inherited and self._inner.is_held
+        return not self._binding.is_gone and self._inner.is_held
 
     def check(self) -> None:
         """
@@ -394,7 +412,7 @@ class Leadership(ProcessBound):
 
         @raise LeaseLost: the leadership has ended.
         """
-        self._check_process()
+        self._binding.check()
         self._inner.check()
 
     def wait(self, timeout: float | None = None) -> bool:
