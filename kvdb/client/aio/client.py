@@ -97,25 +97,16 @@ def _items(
 
 def _block(
     method: Callable[Concatenate[twisted.Client, P], R],
-    kind: Callable[[], Callable[[R], W]],
-) -> Callable[Concatenate[Client, P], W]:
-    @wraps(method)
-    def block(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> W:
-        return kind()(method(self._client(), *args, **kwargs))
-
-    return block
-
-
-def _reopening(
-    method: Callable[Concatenate[twisted.Client, P], R],
     kind: Callable[[], Callable[[R, Callable[[], R]], W]],
 ) -> Callable[Concatenate[Client, P], W]:
     @wraps(method)
-    def recipe(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> W:
-        validated = method(self._idle, *args, **kwargs)
-        return kind()(validated, lambda: method(self._client(), *args, **kwargs))
+    def block(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> W:
+        def open_here() -> R:
+            return method(self._client_or_idle(), *args, **kwargs)
 
-    return recipe
+        return kind()(open_here(), open_here)
+
+    return block
 
 
 class _Get(Protocol):
@@ -211,6 +202,13 @@ class Client(Settings):
             here.bound = self._make(LoopReactor(asyncio.get_running_loop()))
         return here.bound
 
+    def _client_or_idle(self) -> twisted.Client:
+        """
+        The client with which a watch or recipe is created.  Outside an event loop, that
+        only validates the arguments, and the object is created again when it starts.
+        """
+        return self._idle if asyncio._get_running_loop() is None else self._client()
+
     async def close(self) -> None:
         """
         Close the client's connections, and its watches and recipes on all running
@@ -281,10 +279,11 @@ class Client(Settings):
         """
         from kvdb.client.recipes import mapping
 
-        context = self._client()._context(wrappers._call_in_task)
-        return wrappers.WatchedMapping(
-            mapping.WatchedMapping(context, prefix, decode, on_change)
-        )
+        def open_here() -> mapping.WatchedMapping[Any]:
+            context = self._client_or_idle()._context(wrappers._call_in_task)
+            return mapping.WatchedMapping(context, prefix, decode, on_change)
+
+        return wrappers.WatchedMapping(open_here(), open_here)
 
     async def lead(
         self,
@@ -350,9 +349,9 @@ class Client(Settings):
     owner = _call(twisted.Client.owner)
 
     registration = _block(twisted.Client.registration, lambda: wrappers.Registration)
-    queue = _reopening(twisted.Client.queue, lambda: wrappers.WorkQueue)
+    queue = _block(twisted.Client.queue, lambda: wrappers.WorkQueue)
     semaphore = _block(twisted.Client.semaphore, lambda: wrappers.Lock)
-    counter = _reopening(twisted.Client.counter, lambda: wrappers.Counter)
+    counter = _block(twisted.Client.counter, lambda: wrappers.Counter)
 
     members = _call(twisted.Client.members)
     add_member = _call(twisted.Client.add_member)

@@ -115,29 +115,17 @@ def _items(
 
 def _block(
     method: Callable[Concatenate[twisted.Client, P], R],
-    kind: Callable[[], Callable[[R, Runner], W]],
-) -> Callable[Concatenate[Client, P], W]:
-    def block(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> W:
-        client, runner = self._use()
-        return kind()(method(client, *args, **kwargs), runner)
-
-    _describe(block, method)
-    return block
-
-
-def _reopening(
-    method: Callable[Concatenate[twisted.Client, P], R],
     kind: Callable[[], Callable[[R, Runner, Callable[[], R]], W]],
 ) -> Callable[Concatenate[Client, P], W]:
-    def recipe(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> W:
+    def block(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> W:
         def open_here() -> R:
             return method(self._session()[0], *args, **kwargs)
 
         _, runner = self._use()
         return kind()(open_here(), runner, open_here)
 
-    _describe(recipe, method)
-    return recipe
+    _describe(block, method)
+    return block
 
 
 class _Get(Protocol):
@@ -274,11 +262,16 @@ class Client(Settings):
         for name, function in (("decode", decode), ("on_change", on_change)):
             if function is not None:
                 arguments.blocking_function(name, function)
-        client, runner = self._use()
-        # An in-memory cluster has no threads, so there the functions are called inline.
-        call = runner.call_in_thread if isinstance(runner, LoopThread) else None
-        inner = mapping.WatchedMapping(client._context(call), prefix, decode, on_change)
-        return wrappers.WatchedMapping(inner, runner)
+
+        def open_here() -> mapping.WatchedMapping[Any]:
+            client, runner = self._session()
+            # An in-memory cluster has no threads, so it calls the functions inline.
+            call = runner.call_in_thread if isinstance(runner, LoopThread) else None
+            context = client._context(call)
+            return mapping.WatchedMapping(context, prefix, decode, on_change)
+
+        _, runner = self._use()
+        return wrappers.WatchedMapping(open_here(), runner, open_here)
 
     def lead(
         self,
@@ -338,9 +331,9 @@ class Client(Settings):
     owner = _call(twisted.Client.owner)
 
     registration = _block(twisted.Client.registration, lambda: wrappers.Registration)
-    queue = _reopening(twisted.Client.queue, lambda: wrappers.WorkQueue)
+    queue = _block(twisted.Client.queue, lambda: wrappers.WorkQueue)
     semaphore = _block(twisted.Client.semaphore, lambda: wrappers.Lock)
-    counter = _reopening(twisted.Client.counter, lambda: wrappers.Counter)
+    counter = _block(twisted.Client.counter, lambda: wrappers.Counter)
 
     members = _call(twisted.Client.members)
     add_member = _call(twisted.Client.add_member)
