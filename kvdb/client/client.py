@@ -28,6 +28,7 @@ from collections.abc import (
 )
 from functools import cache, partial
 from importlib import import_module
+from operator import attrgetter
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 from weakref import WeakSet
@@ -394,6 +395,7 @@ class Client(LeaseCalls, ClusterCalls):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
+        delimiter: Key | None = None,
     ) -> AsyncIterator[model.Page[bytes]]: ...
 
     @overload
@@ -407,6 +409,7 @@ class Client(LeaseCalls, ClusterCalls):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
+        delimiter: Key | None = None,
     ) -> AsyncIterator[model.Page]: ...
 
     def pages(
@@ -419,6 +422,7 @@ class Client(LeaseCalls, ClusterCalls):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
+        delimiter: Key | None = None,
     ) -> AsyncIterator[model.Page]:
         """
         List the keys that begin with `prefix`, in byte order, in pages.
@@ -434,6 +438,9 @@ class Client(LeaseCalls, ClusterCalls):
         @param revision: list the keys as of this revision.
         @param reverse: begin with the last key.  Each page then takes as long as it
             takes to read all keys before `start`.
+        @param delimiter: list one level, like a directory.  Keys that have this text
+            after `prefix` are folded into a page's `prefixes`, each of which counts as
+            one key for `page_keys`.  It excludes `reverse`.
         @raise Compacted: that revision was compacted.
         """
         if revision is not None:
@@ -443,6 +450,10 @@ class Client(LeaseCalls, ClusterCalls):
         arguments.flag("keys_only", keys_only)
         arguments.flag("stale", stale)
         wanted = prefix_of("prefix", prefix)
+        if delimiter is not None:
+            delimiter = key_of("delimiter", delimiter)
+            if reverse:
+                raise ValueError("delimiter and reverse exclude each other")
 
         async def fetch(following: bytes | None) -> tuple[Iterable[model.Page], object]:
             parameters = {
@@ -453,6 +464,7 @@ class Client(LeaseCalls, ClusterCalls):
                 "consistency": "stale" if stale else None,
                 "revision": revision,
                 "reverse": "true" if reverse else None,
+                "delimiter": delimiter,
             }
             response = await self._calls.call(
                 HTTPRequest("GET", "/_/kv" + query(parameters))
@@ -479,6 +491,7 @@ class Client(LeaseCalls, ClusterCalls):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
+        delimiter: None = None,
     ) -> AsyncIterator[model.KeyValue[bytes]]: ...
 
     @overload
@@ -491,7 +504,34 @@ class Client(LeaseCalls, ClusterCalls):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
+        delimiter: None = None,
     ) -> AsyncIterator[model.KeyValue]: ...
+
+    @overload
+    def list(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        keys_only: Literal[False] = False,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+        delimiter: Key,
+    ) -> AsyncIterator[model.KeyValue[bytes] | model.FoldedPrefix]: ...
+
+    @overload
+    def list(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        keys_only: bool,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+        delimiter: Key | None,
+    ) -> AsyncIterator[model.KeyValue | model.FoldedPrefix]: ...
 
     def list(
         self,
@@ -502,10 +542,14 @@ class Client(LeaseCalls, ClusterCalls):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
-    ) -> AsyncIterator[model.KeyValue]:
+        delimiter: Key | None = None,
+    ) -> AsyncIterator[model.KeyValue | model.FoldedPrefix]:
         """
         Yield the keys that begin with `prefix` one by one, in byte order.  The keys are
         fetched in pages; `pages` describes the arguments and the consistency.
+
+        With a `delimiter`, such as `"/"`, list one level, like a directory: keys that
+        are equal up to the next delimiter after `prefix` become one `FoldedPrefix`.
         """
         pages = self.pages(
             prefix,
@@ -514,11 +558,18 @@ class Client(LeaseCalls, ClusterCalls):
             stale=stale,
             revision=revision,
             reverse=reverse,
+            delimiter=delimiter,
         )
 
-        async def fetch(_: object) -> tuple[Iterable[model.KeyValue], object]:
+        async def fetch(
+            _: object,
+        ) -> tuple[Iterable[model.KeyValue | model.FoldedPrefix], object]:
             page = await anext(pages)
-            return page.entries, page.next
+            if not page.prefixes:
+                return page.entries, page.next
+            items: Iterable[model.KeyValue | model.FoldedPrefix]
+            items = (*page.entries, *page.prefixes)
+            return sorted(items, key=attrgetter("key")), page.next
 
         return Listing(fetch)
 

@@ -3,7 +3,8 @@ The overloaded types of `list` and `pages` for the asyncio and blocking clients.
 
 Those clients derive their methods with a `ParamSpec`, which would keep only one
 overload.  In each protocol, the first type parameter is the result of a listing with
-values, and the second is the result of a listing that may have only keys.
+values, and the second is the result of a listing that may have only keys.  `list` has
+two more, for the same listings with a delimiter.
 """
 
 from __future__ import annotations
@@ -14,9 +15,13 @@ from kvdb.client.network.addresses import Key
 
 WithValues_co = TypeVar("WithValues_co", covariant=True)
 MaybeValues_co = TypeVar("MaybeValues_co", covariant=True)
+FoldedWithValues_co = TypeVar("FoldedWithValues_co", covariant=True)
+FoldedMaybeValues_co = TypeVar("FoldedMaybeValues_co", covariant=True)
 
 
-class ListMethod(Protocol[WithValues_co, MaybeValues_co]):
+class ListMethod(
+    Protocol[WithValues_co, MaybeValues_co, FoldedWithValues_co, FoldedMaybeValues_co]
+):
     """The type of `Client.list`."""
 
     @overload
@@ -29,6 +34,7 @@ class ListMethod(Protocol[WithValues_co, MaybeValues_co]):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
+        delimiter: None = None,
     ) -> WithValues_co: ...
 
     @overload
@@ -41,7 +47,34 @@ class ListMethod(Protocol[WithValues_co, MaybeValues_co]):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
+        delimiter: None = None,
     ) -> MaybeValues_co: ...
+
+    @overload
+    def __call__(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        keys_only: Literal[False] = False,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+        delimiter: Key,
+    ) -> FoldedWithValues_co: ...
+
+    @overload
+    def __call__(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        keys_only: bool,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+        delimiter: Key | None,
+    ) -> FoldedMaybeValues_co: ...
 
 
 class PagesMethod(Protocol[WithValues_co, MaybeValues_co]):
@@ -58,6 +91,7 @@ class PagesMethod(Protocol[WithValues_co, MaybeValues_co]):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
+        delimiter: Key | None = None,
     ) -> WithValues_co: ...
 
     @overload
@@ -71,4 +105,5 @@ class PagesMethod(Protocol[WithValues_co, MaybeValues_co]):
         stale: bool = False,
         revision: int | None = None,
         reverse: bool = False,
+        delimiter: Key | None = None,
     ) -> MaybeValues_co: ...

@@ -64,6 +64,25 @@ Entry = KeyValue
 
 
 @frozen(slots=True)
+class FoldedPrefix:
+    """
+    What a listing with a `delimiter` has in place of the keys that are equal up to that
+    delimiter, as a directory stands for its files.
+
+    @ivar prefix: the beginning of those keys, including the delimiter.
+    @ivar count: the number of those keys, at any depth.
+    """
+
+    prefix: bytes
+    count: int
+
+    @property
+    def key(self) -> bytes:
+        """The same as `prefix`, so that every item of a listing has a `key`."""
+        return self.prefix
+
+
+@frozen(slots=True, repr=False)
 class Page(Generic[V_co]):
     """
     One page of a listing of keys.
@@ -71,12 +90,21 @@ class Page(Generic[V_co]):
     @ivar revision: the revision at which the page is consistent.
     @ivar next: the first key of the next page; None on the last page.
     @ivar fingerprint: the `Status.fingerprint` of the cluster that sent the page.
+    @ivar prefixes: the folded prefixes, if the listing has a `delimiter`.
     """
 
     revision: int
     entries: Sequence[KeyValue[V_co]]
     next: bytes | None
     fingerprint: str = field(default="", eq=False, repr=False)
+    prefixes: Sequence[FoldedPrefix] = ()
+
+    def __repr__(self) -> str:
+        folded = f", prefixes={self.prefixes!r}" if self.prefixes else ""
+        return (
+            f"Page(revision={self.revision!r}, entries={self.entries!r},"
+            f" next={self.next!r}{folded})"
+        )
 
 
 @frozen(slots=True)
@@ -517,9 +545,19 @@ def page_of(value: Any, endpoint: str, fingerprint: str = "") -> Page:
     """Decode a page of keys from the response to `GET /_/kv`."""
     fields = _Fields(value, "keys", endpoint)
     entries = [_entry_of(item, endpoint) for item in fields.many("keys")]
+    folded = [] if fields.anything("prefixes") is None else fields.many("prefixes")
     return Page(
-        fields.number("revision"), entries, fields.maybe_bytes("next"), fingerprint
+        fields.number("revision"),
+        entries,
+        fields.maybe_bytes("next"),
+        fingerprint,
+        tuple(_folded_prefix_of(item, endpoint) for item in folded),
     )
+
+
+def _folded_prefix_of(value: Any, endpoint: str) -> FoldedPrefix:
+    fields = _Fields(value, "keys", endpoint)
+    return FoldedPrefix(fields.bytes_("prefix"), fields.number("count"))
 
 
 def _entry_of(value: Any, endpoint: str) -> KeyValue[Any]:

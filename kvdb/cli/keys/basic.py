@@ -183,6 +183,9 @@ def delete(
 @click.command("list", cls=Command)
 @click.argument("prefix", default="")
 @click.option("--values", is_flag=True, help="Print the values too.")
+@click.option(
+    "--delimiter", help="List one level, like a directory.  This text ends a level."
+)
 @click.option("--start", help="The first key to print.")
 @click.option("--limit", type=Count(1), help="Maximum number of keys.")
 @stale_option
@@ -193,6 +196,7 @@ def delete(
 def list_(
     prefix: str,
     values: bool,
+    delimiter: str | None,
     start: str | None,
     limit: int | None,
     stale: bool,
@@ -201,12 +205,24 @@ def list_(
     count: bool,
     null: bool,
 ) -> Job:
-    """Print all keys, or those that begin with PREFIX, in order, one per line."""
+    """
+    Print all keys, or those that begin with PREFIX, in order, one per line.
+
+    To list one level, end PREFIX with the delimiter: list /app/ --delimiter /
+
+    Keys that are equal up to the next delimiter are then printed as one prefix, which
+    has no value and counts as one key for --limit.  With --json, it has the fields
+    "prefix" and "count", the number of its keys.
+    """
     raw = key_argument(prefix, or_all=True)
-    if count and (values or start or limit or reverse):
+    if delimiter == "":
+        raise click.UsageError("the delimiter is empty")
+    if count and (values or start or limit or reverse or delimiter):
         raise click.UsageError(
             "--count can be combined only with --revision and --stale"
         )
+    if delimiter and reverse:
+        raise click.UsageError("--delimiter and --reverse exclude each other")
     first = None if start is None else key_argument(start)
     end = b"\0" if null else b"\n"
 
@@ -224,10 +240,14 @@ def list_(
             stale=stale,
             revision=revision,
             reverse=reverse,
+            delimiter=None if delimiter is None else os.fsencode(delimiter),
         )
         with stale_reads(session, stale):
             async for entry in entries:
-                _print_entry(session, entry, end)
+                if isinstance(entry, model.FoldedPrefix):
+                    _print_prefix(session, entry, end)
+                else:
+                    _print_entry(session, entry, end)
                 if next(numbers) == limit:
                     return
 
@@ -385,6 +405,13 @@ def _print_entry(session: Session, entry: model.KeyValue, end: bytes = b"\n") ->
         session.json(entry_json(entry))
     else:
         session.write(entry_line(session, entry) + end)
+
+
+def _print_prefix(session: Session, folded: model.FoldedPrefix, end: bytes) -> None:
+    if session.as_json:
+        session.json(text_field("prefix", folded.prefix) | {"count": folded.count})
+    else:
+        session.write(session.shown(folded.prefix) + end)
 
 
 def entry_line(session: Session, entry: model.KeyValue) -> bytes:

@@ -48,7 +48,7 @@ from kvdb.former_names import keep_former_names
 
 if TYPE_CHECKING:
     from kvdb.client.aio import wrappers
-    from kvdb.client.model import KeyValue, Page
+    from kvdb.client.model import FoldedPrefix, KeyValue, Page
     from kvdb.client.recipes.mapping import Change
 else:
     wrappers = LateModule("kvdb.client.aio.wrappers")  # it imports Twisted
@@ -321,7 +321,12 @@ class Client(Settings):
         _items(twisted.Client.pages, 1),
     )
     list = cast(
-        "ListMethod[AsyncIterator[KeyValue[bytes]], AsyncIterator[KeyValue]]",
+        """ListMethod[
+            AsyncIterator[KeyValue[bytes]],
+            AsyncIterator[KeyValue],
+            AsyncIterator[KeyValue[bytes] | FoldedPrefix],
+            AsyncIterator[KeyValue | FoldedPrefix],
+        ]""",
         _items(twisted.Client.list),
     )
     count = _call(twisted.Client.count)

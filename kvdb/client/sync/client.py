@@ -46,7 +46,7 @@ from kvdb.client.value import Value
 from kvdb.former_names import keep_former_names
 
 if TYPE_CHECKING:
-    from kvdb.client.model import KeyValue, Page
+    from kvdb.client.model import FoldedPrefix, KeyValue, Page
     from kvdb.client.recipes.mapping import Change
     from kvdb.client.sync import wrappers
     from kvdb.client.sync.loop_thread import Runner
@@ -303,7 +303,12 @@ class Client(Settings):
         _items(twisted.Client.pages, 1),
     )
     list = cast(
-        "ListMethod[Iterator[KeyValue[bytes]], Iterator[KeyValue]]",
+        """ListMethod[
+            Iterator[KeyValue[bytes]],
+            Iterator[KeyValue],
+            Iterator[KeyValue[bytes] | FoldedPrefix],
+            Iterator[KeyValue | FoldedPrefix],
+        ]""",
         _items(twisted.Client.list),
     )
     count = _call(twisted.Client.count)
