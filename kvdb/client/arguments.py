@@ -10,8 +10,10 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Callable
 from datetime import datetime
-from typing import Final
+from functools import wraps
+from typing import Any, Final, TypeVar, cast
 
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.former_names import keep_former_names
@@ -24,8 +26,40 @@ MAX_IDEMPOTENCY_KEY: Final = 254
 
 _LEASE_ID: Final = re.compile(r"[0-9A-Fa-f]{1,16}")
 
+Init = TypeVar("Init", bound=Callable[..., None])
+
 Bytes = bytes | bytearray | memoryview
 """The types accepted for a value, besides text."""
+
+
+def explains_arguments(init: Init) -> Init:
+    """
+    Decorate a client's `__init__`, so that the `TypeError` for unknown or too many
+    arguments names the class that was called, and the arguments that it takes.
+    """
+
+    @wraps(init)
+    def explaining(self: object, /, *args: Any, **kwargs: Any) -> None:
+        try:
+            init(self, *args, **kwargs)
+        except TypeError as error:
+            called = f"{init.__qualname__}()"
+            if not str(error).startswith(called):
+                raise  # the arguments fit the signature, and `init` refused a value
+            code = init.__code__
+            names = code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount]
+            name = class_name(self)
+            raise TypeError(
+                f"{name}(){str(error).removeprefix(called)}: write"
+                f' {name}(endpoints="HOST:PORT").  Its arguments are {", ".join(names)}'
+            ) from None
+
+    return cast(Init, explaining)
+
+
+def class_name(client: object) -> str:
+    """The name of a client's class.  A fake cluster's `_Client` counts as `Client`."""
+    return type(client).__name__.removeprefix("_")
 
 
 def value_bytes(value: object, name: str = "value") -> bytes:

@@ -30,12 +30,19 @@ from functools import cache, partial
 from importlib import import_module
 from operator import attrgetter
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, overload
 from weakref import WeakSet
 
 from kvdb.client import arguments, clock
 from kvdb.client import lazy_model as model
-from kvdb.client.arguments import LOCK_SECONDS, Bytes, key_of, prefix_of, value_bytes
+from kvdb.client.arguments import (
+    LOCK_SECONDS,
+    Bytes,
+    explains_arguments,
+    key_of,
+    prefix_of,
+    value_bytes,
+)
 from kvdb.client.cluster_calls import ClusterCalls
 from kvdb.client.errors import (
     ClientError,
@@ -103,7 +110,31 @@ MAX_PAGE_KEYS: Final = 1000
 """The number of keys in a page of a listing: the server's default and its maximum."""
 
 
-class Client(LeaseCalls, ClusterCalls):
+class NotPicklable(TypeError, AttributeError):
+    """
+    A client was pickled or deeply copied.  Python raises either base class for an
+    object that it cannot pickle, depending on the contents, so programs catch either.
+    """
+
+
+class ProcessLocal:
+    """The base of the clients, whose connections cannot leave their process."""
+
+    def __getstate__(self) -> object:
+        name = arguments.class_name(self)
+        raise NotPicklable(
+            f"cannot pickle or deep-copy a kvdb {name}, because it holds connections:"
+            f" pass its endpoints instead, and create a {name} in each process"
+        )
+
+    def __copy__(self) -> Self:
+        # Without this method, `copy.copy` would call `__getstate__`, and fail too.
+        other = object.__new__(type(self))
+        vars(other).update(vars(self))
+        return other
+
+
+class Client(LeaseCalls, ClusterCalls, ProcessLocal):
     """
     A client of a kvdb cluster, for Twisted.
 
@@ -111,6 +142,7 @@ class Client(LeaseCalls, ClusterCalls):
     Keys and values are bytes or text.  Errors are those in `kvdb.client.errors`.
     """
 
+    @explains_arguments
     def __init__(
         self,
         reactor: Any = ...,

@@ -18,7 +18,8 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
-from kvdb.client.client import ATTEMPT_TIMEOUT, Client
+from kvdb.client.arguments import explains_arguments
+from kvdb.client.client import ATTEMPT_TIMEOUT, Client, ProcessLocal
 from kvdb.client.clock import now
 from kvdb.client.network.calls import Wiring
 from kvdb.client.network.sockets import SocketTransport
@@ -50,7 +51,7 @@ class LateModule:
         return vars(self).setdefault(name, getattr(import_module(self._name), name))
 
 
-class Settings:
+class Settings(ProcessLocal):
     """
     The base of the asyncio client and the blocking client, which holds their settings.
 
@@ -59,6 +60,7 @@ class Settings:
 
     _transport: ClassVar[type[SocketTransport]]
 
+    @explains_arguments
     def __init__(
         self,
         endpoints: str | Iterable[str] | None = None,
