@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import os
 import shutil
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -17,12 +19,15 @@ from kvdb.cli.runtime.console import FAILED
 from kvdb.cli.runtime.options import Command, Count, key_argument, profile_variables
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.client.arguments import LOCK_SECONDS
-from kvdb.client.errors import LeaseLost
+from kvdb.client.errors import ClientError, LeaseLost
 from kvdb.common.api_limits import MAX_TTL
+from kvdb.common.escaping import escaped
+from kvdb.common.json_fields import text_field
 
 if TYPE_CHECKING:
     from kvdb.cli.runtime.processes import Process
     from kvdb.client.locks import Lock
+    from kvdb.client.model import KeyValue
 
 NOTICE_SHARE: Final = 0.2
 """
@@ -32,6 +37,12 @@ lock gets SIGTERM.
 
 TAKEN_SECONDS: Final = 0.2
 """Seconds from SIGTERM to SIGKILL if the lock was taken away."""
+
+FIRST_CHECK_SECONDS: Final = 1.0
+"""Seconds of waiting for a lock before `kvdbctl` looks for ordinary keys ahead."""
+
+CHECK_SECONDS: Final = 30.0
+"""Seconds between later searches for ordinary keys, each of which lists all waiters."""
 
 _TTL = click.option(
     "--ttl",
@@ -65,7 +76,7 @@ def lock(name: str, command: tuple[str, ...], ttl: int) -> Job:
     async def job(session: Session) -> int:
         status = None
         try:
-            async with session.client.lock(raw, ttl=ttl) as held:
+            async with _held(session, session.client.lock(raw, ttl=ttl), raw) as held:
                 environment = inherited | {
                     "KVDB_LOCK_REVISION": str(held.revision),
                     "KVDB_LOCK_KEY": os.fsdecode(held.key),
@@ -86,6 +97,62 @@ def lock(name: str, command: tuple[str, ...], ttl: int) -> Job:
         return status
 
     return job
+
+
+@asynccontextmanager
+async def _held(session: Session, wanted: Lock, name: bytes) -> AsyncIterator[Lock]:
+    """Hold a lock during the block, and name the ordinary keys that delay it."""
+    from twisted.internet.defer import CancelledError, Deferred
+
+    async with AsyncExitStack() as stack:
+        naming = Deferred.fromCoroutine(_name_ordinary_keys(session, wanted, name))
+        try:
+            await stack.enter_async_context(wanted)
+        finally:
+            naming.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+        yield wanted
+
+
+async def _name_ordinary_keys(session: Session, wanted: Lock, name: bytes) -> None:
+    """
+    Until cancelled, report on standard error the keys ahead of a contender that belong
+    to no lock.  They count as contenders too, but nobody will release them.
+    """
+    from kvdb.client.model import KeyValue
+
+    named = None
+    await session.sleep(FIRST_CHECK_SECONDS)
+    while True:
+        first, count = None, 0
+        with suppress(ClientError):  # the wait itself reports a lasting failure
+            level = session.client.list(name + b"/", delimiter="/", keys_only=True)
+            async for item in level:
+                if isinstance(item, KeyValue) and _is_in_the_way(item, wanted):
+                    first, count = first or item, count + 1
+            if first is not None and first.key != named:
+                named = first.key
+                session.note(_advice(first, count), **text_field("key", named))
+        await session.sleep(CHECK_SECONDS)
+
+
+def _is_in_the_way(entry: KeyValue, wanted: Lock) -> bool:
+    """
+    Whether a key directly below a lock's name is an ordinary one that `wanted` must
+    wait for.  A contender's key is named after its lease.
+    """
+    if 0 < wanted.revision <= entry.create_revision:
+        return False
+    return entry.lease is None or not entry.key.endswith(b"/%x" % int(entry.lease, 16))
+
+
+def _advice(first: KeyValue, count: int) -> str:
+    """The message about `count` ordinary keys ahead of a contender."""
+    more = f" (and {count - 1} more)" if count > 1 else ""
+    end = "never expires" if first.lease is None else "lasts as long as its lease"
+    return (
+        f"waiting for the ordinary key {escaped(first.key)}{more}, which {end}."
+        " Choose a NAME that has no keys directly below it, or delete them."
+    )
 
 
 async def _supervise(session: Session, held: Lock, process: Process) -> int:
@@ -136,7 +203,8 @@ def elect(name: str, value: str, ttl: int) -> Job:
     data = os.fsencode(value)
 
     async def job(session: Session) -> None:
-        async with session.client.elect(raw, data, ttl=ttl) as elected:
+        candidacy = session.client.elect(raw, data, ttl=ttl)
+        async with _held(session, candidacy, raw) as elected:
             if session.as_json:
                 revision, lease = elected.revision, elected.lease.id
                 session.json({"revision": revision, "lease": lease})

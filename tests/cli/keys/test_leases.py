@@ -236,6 +236,39 @@ def test_a_deleted_key_ends_the_command(shell: Shell) -> None:
     assert shell.cluster.reactor.seconds() < 2
 
 
+@pytest.mark.parametrize(
+    "command", [("lock", "/jobs", "--", "sh"), ("elect", "/jobs", "here")]
+)
+@pytest.mark.parametrize(
+    ("options", "end"), [((), "never expires"), (("--ttl", "900"), "lasts as long")]
+)
+def test_an_ordinary_key_ahead_is_named_once(shell, command, options, end):
+    shell.start = Processes(shell, seconds=0).start
+    for key in "/jobs/a", "/jobs/b", "/jobs/0/deeper":
+        shell.run("put", key, "v", *options)
+    client, reactor = shell.cluster.client(), shell.cluster.reactor
+    reactor.callLater(0.5, Deferred.fromCoroutine, client.put("/jobs/later", "v"))
+    reactor.callLater(100, Deferred.fromCoroutine, client.delete_prefix("/jobs/"))
+    assert shell.run(*command)[0] == 1
+    assert shell.error.count("ordinary key") == 1
+    assert f"the ordinary key /jobs/a (and 1 more), which {end}" in shell.error
+
+
+def test_a_holder_is_not_named_until_its_key_loses_the_lease(shell):
+    shell.start = Processes(shell).start
+    client, reactor = shell.cluster.client(), shell.cluster.reactor
+    lease = shell.cluster.run(client.create_lease(900))
+    key = f"/jobs/{int(lease, 16):x}"
+    for is_overwritten in False, True:
+        shell.run("put", key, "", "--lease", lease)
+        if is_overwritten:
+            reactor.callLater(10, Deferred.fromCoroutine, client.put(key, ""))
+        reactor.callLater(100, Deferred.fromCoroutine, client.delete(key))
+        assert shell.run("lock", "--json", "/jobs", "--", "sh")[0] == 0
+        named = [json.loads(line)["key"] for line in shell.error.splitlines()]
+        assert named == ([key] if is_overwritten else [])
+
+
 def test_elect_ends_when_its_key_is_deleted(shell: Shell) -> None:
     deletion = shell.cluster.client().delete_prefix("/leader/")
     shell.cluster.reactor.callLater(1, Deferred.fromCoroutine, deletion)
