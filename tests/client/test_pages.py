@@ -21,6 +21,7 @@ from tests.support.pages import IN_MEMORY, PROGRAMS, python_blocks
 
 DOCS = ROOT / "docs/guides"
 CLIENT_PAGE = "python-client.md"
+REDIS = "If you come from redis-py"
 REFERENCE = "../reference/python-client.md"
 
 
@@ -43,7 +44,7 @@ def run(blocks):
 
 @pytest.fixture
 def cluster(monkeypatch):
-    cluster = BlockingCluster()
+    cluster = at_procfile_addresses(BlockingCluster())
     monkeypatch.setattr("kvdb.client.sync.Client", cluster.client)
     return cluster
 
@@ -64,6 +65,14 @@ def test_examples_of_the_blocking_client(cluster):
     client = run([*blocks, *python_blocks(REFERENCE, "Watches")])["client"]
     assert client.get("/hosts").value == b"db4\n"
     assert client.get("/payment/17").value == b"done"
+
+
+def test_the_lines_for_users_of_redis_py(cluster):
+    names = run(
+        ["from kvdb.client.sync import Client", *python_blocks(CLIENT_PAGE, REDIS)]
+    )
+    assert (names["name"], names["missing"]) == ("ann", None)
+    assert names["keys"] == [b"user:1"]
 
 
 def test_the_example_for_twisted(monkeypatch):
