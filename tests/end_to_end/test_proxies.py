@@ -7,9 +7,12 @@ import json
 import re
 import shutil
 import signal
+import socket
 import ssl
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from queue import SimpleQueue
 
@@ -18,6 +21,7 @@ import pytest
 from attrs import define
 
 from kvdb.client import TLS
+from kvdb.client.sync import Client
 from kvdb.etcd.messages import PutRequest, WatchCreateRequest, WatchRequest
 from tests.client.network.transports import connect, over_all_transports
 from tests.dashboard.browser import chromium, open_page
@@ -33,10 +37,14 @@ from tests.support.processes import (
 )
 
 NAME = "db.example.org"
+CALL_SECONDS = 10
+"""The deadline of a call that meets a dead machine; far below the proxies' defaults."""
+
 NGINX = """
 daemon off;
 master_process off;
 pid {directory}/nginx.pid;
+error_log stderr warn;
 events {{}}
 http {{
     access_log off;
@@ -88,6 +96,11 @@ class Proxy:
         body = answer.read()
         connection.close()
         return Answer(answer.status, body, found)
+
+    def channel(self) -> grpc.Channel:
+        root = Path(self.authority.path).read_bytes()
+        credentials = grpc.ssl_channel_credentials(root)
+        return grpc.secure_channel(f"127.0.0.1:{self.port}", credentials)
 
 
 def configuration(kind: str, members: list[int], port: int, pair: str, ca: str) -> str:
@@ -142,12 +155,26 @@ def cluster(
         found.end()
 
 
+@pytest.fixture
+def upstream_ports(request: pytest.FixtureRequest, tls_ports: list[int]):
+    """The ports in the configuration.  The parameter "dead" silences the last one."""
+    if getattr(request, "param", None) != "dead":
+        yield tls_ports
+        return
+    # A listener whose backlog is full ignores connections, as a dead machine does.
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=0) as listener,
+        socket.create_connection(listener.getsockname()),
+    ):
+        yield [*tls_ports[:2], listener.getsockname()[1]]
+
+
 @pytest.fixture(params=["nginx", "haproxy"])
 def proxy(
     request: pytest.FixtureRequest,
     cluster: LocalCluster,
     members_ca: Authority,
-    tls_ports: list[int],
+    upstream_ports: list[int],
     tmp_path: Path,
 ) -> Iterator[Proxy]:
     """One of the proxies, in front of the cluster."""
@@ -161,7 +188,9 @@ def proxy(
     for ending, content in ((".crt", cert), (".key", key), (".pem", cert + key)):
         pair.with_name(NAME + ending).write_bytes(content)
     [port] = free_ports(1)
-    page = configuration(request.param, tls_ports, port, str(pair), members_ca.path)
+    page = configuration(
+        request.param, upstream_ports, port, str(pair), members_ca.path
+    )
     main = tmp_path / "main.conf"
     if request.param == "nginx":
         (tmp_path / "kvdb.conf").write_text(page)
@@ -239,9 +268,7 @@ def test_the_python_client(kind: str, proxy: Proxy) -> None:
 
 def test_grpc(proxy: Proxy) -> None:
     """Calls and streams of etcd's API."""
-    root = Path(proxy.authority.path).read_bytes()
-    credentials = grpc.ssl_channel_credentials(root)
-    with grpc.secure_channel(f"127.0.0.1:{proxy.port}", credentials) as channel:
+    with proxy.channel() as channel:
         # Clients of etcd keep the stream of requests open.
         asked: SimpleQueue[WatchRequest | None] = SimpleQueue()
         asked.put(WatchRequest(create_request=WatchCreateRequest(key=b"/g")))
@@ -281,3 +308,82 @@ def test_a_member_that_fails_is_avoided(proxy: Proxy, cluster: LocalCluster) -> 
     finally:
         follower.start()
         follower.wait_ready()
+
+
+@pytest.mark.parametrize("upstream_ports", ["dead"], indirect=True)
+@pytest.mark.parametrize("api", ["http", "grpc"])
+def test_a_dead_machine_is_taken_out_of_service(proxy: Proxy, api: str) -> None:
+    """nginx counts a failure only if it gives up sooner than the client does."""
+    tls = TLS.from_files(proxy.authority.path)
+    with (
+        Client(f"127.0.0.1:{proxy.port}", tls=tls, timeout=CALL_SECONDS) as client,
+        proxy.channel() as channel,
+    ):
+        put = method(channel, "etcdserverpb.KV/Put")
+
+        def write_to_each_member() -> None:
+            for _ in range(3):
+                if api == "http":
+                    client.put("/dead", "v")
+                else:
+                    put(PutRequest(key=b"/dead", value=b"v"), timeout=CALL_SECONDS)
+
+        def is_out() -> bool:
+            try:
+                write_to_each_member()
+            except grpc.RpcError as error:
+                # HAProxy ends a call that is still connecting when the checks fail.
+                if (proxy.kind, error.code()) != (
+                    "haproxy",
+                    grpc.StatusCode.UNAVAILABLE,
+                ):
+                    raise
+            backend = "kvdb" if api == "http" else "kvdb-grpc"
+            said = "temporarily disabled", f"{backend}/m3 is DOWN"
+            return said[proxy.kind == "haproxy"] in proxy.log.read_text()
+
+        until(is_out, "the machine is out of service", 2 * CALL_SECONDS)
+        for _ in range(5):
+            write_to_each_member()
+    assert proxy.log.read_text().count("upstream timed out") <= 2
+
+
+@pytest.mark.parametrize("proxy", ["haproxy"], indirect=True)
+def test_haproxy_leaves_a_member_that_hangs(
+    proxy: Proxy, cluster: LocalCluster
+) -> None:
+    follower = next(n for n in cluster.nodes.values() if n is not cluster.leader())
+
+    def write(_: int) -> int | None:
+        with suppress(ConnectionError):
+            return proxy.ask("PUT", "/other", b"v").status
+        return None
+
+    def outcome(watch) -> object:
+        try:
+            return next(watch).events[0].kv.value
+        except grpc.RpcError as error:
+            return error.code()
+
+    with ThreadPoolExecutor(3) as threads, proxy.channel() as channel:
+        begin = method(channel, "etcdserverpb.Watch/Watch")
+        create = WatchRequest(create_request=WatchCreateRequest(key=b"/hung"))
+        watches = [begin(iter([create]), timeout=3 * CALL_SECONDS) for _ in range(3)]
+        assert all(next(watch).created for watch in watches)  # one on each member
+        follower.signal(signal.SIGSTOP)
+        try:
+            # The member may yet apply its write, so that must not get 503.
+            assert set(threads.map(write, range(3))) <= {204, 502, None}
+            down = f"kvdb-grpc/m{follower.number} is DOWN"
+            until(lambda: down in proxy.log.read_text(), "the check has failed")
+            put = method(channel, "etcdserverpb.KV/Put")
+            for number in range(6):
+                assert write(number) == 204
+                put(PutRequest(key=b"/hung", value=b"v"), timeout=CALL_SECONDS)
+            outcomes = [outcome(watch) for watch in watches]
+            assert outcomes.count(b"v") == 2
+            assert grpc.StatusCode.DEADLINE_EXCEEDED not in outcomes, "it stayed open"
+        finally:
+            follower.signal(signal.SIGCONT)
+        up = f"kvdb/m{follower.number} is UP"
+        until(lambda: up in proxy.log.read_text(), "the member is back in service")
