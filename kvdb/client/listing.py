@@ -4,15 +4,26 @@ The iterators of results that come in pages, such as the keys with a prefix.
 Rule: a listing moves on only after it has a page, so a wait that is cancelled or fails
 consumes nothing, and can be repeated.  A generator would end instead, and its next wait
 would report a complete listing.
+
+The protocols are the overloaded types of `list` and `pages` for the asyncio and
+blocking clients, which derive their methods with a `ParamSpec` that would keep only one
+overload.  Their type parameters are the results of a listing with values, of one that
+may have only keys, and for `list` of the same two with a delimiter.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Literal, Protocol, Self, TypeVar, overload
+
+from kvdb.client.network.addresses import Key
 
 T = TypeVar("T")
+WithValues_co = TypeVar("WithValues_co", covariant=True)
+MaybeValues_co = TypeVar("MaybeValues_co", covariant=True)
+FoldedWithValues_co = TypeVar("FoldedWithValues_co", covariant=True)
+FoldedMaybeValues_co = TypeVar("FoldedMaybeValues_co", covariant=True)
 
 
 class Listing(Generic[T]):
@@ -83,3 +94,93 @@ class BlockingListing(Generic[T]):
         """End the iteration."""
         self._has_more = False
         self._items.clear()
+
+
+class ListMethod(
+    Protocol[WithValues_co, MaybeValues_co, FoldedWithValues_co, FoldedMaybeValues_co]
+):
+    """The type of `Client.list`."""
+
+    @overload
+    def __call__(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        keys_only: Literal[False] = False,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+        delimiter: None = None,
+    ) -> WithValues_co: ...
+
+    @overload
+    def __call__(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        keys_only: bool,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+        delimiter: None = None,
+    ) -> MaybeValues_co: ...
+
+    @overload
+    def __call__(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        keys_only: Literal[False] = False,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+        delimiter: Key,
+    ) -> FoldedWithValues_co: ...
+
+    @overload
+    def __call__(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        keys_only: bool,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+        delimiter: Key | None,
+    ) -> FoldedMaybeValues_co: ...
+
+
+class PagesMethod(Protocol[WithValues_co, MaybeValues_co]):
+    """The type of `Client.pages`."""
+
+    @overload
+    def __call__(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        page_keys: int = ...,
+        keys_only: Literal[False] = False,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+        delimiter: Key | None = None,
+    ) -> WithValues_co: ...
+
+    @overload
+    def __call__(
+        self,
+        prefix: Key = b"",
+        *,
+        start: Key | None = None,
+        page_keys: int = ...,
+        keys_only: bool,
+        stale: bool = False,
+        revision: int | None = None,
+        reverse: bool = False,
+        delimiter: Key | None = None,
+    ) -> MaybeValues_co: ...

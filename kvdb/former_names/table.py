@@ -91,6 +91,7 @@ MODULES: Final = {
     "kvdb.client.connecting": "kvdb.client.network.connecting",
     "kvdb.client.events": "kvdb.client.network.events",
     "kvdb.client.exchange": "kvdb.client.network.exchange",
+    "kvdb.client.listing_types": "kvdb.client.listing",
     "kvdb.client.lookups": "kvdb.client.network.lookups",
     "kvdb.client.loop_reactor": "kvdb.client.network.loop_reactor",
     "kvdb.client.memory_connection": "kvdb.client.network.memory_connection",

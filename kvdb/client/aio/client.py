@@ -38,8 +38,7 @@ from kvdb.client import arguments
 from kvdb.client import client as twisted
 from kvdb.client.aio.per_loop import PerLoop
 from kvdb.client.arguments import LOCK_SECONDS, Bytes
-from kvdb.client.listing import Listing
-from kvdb.client.listing_types import ListMethod, PagesMethod
+from kvdb.client.listing import Listing, ListMethod, PagesMethod
 from kvdb.client.network.addresses import Key
 from kvdb.client.network.on_loop import LoopTransport
 from kvdb.client.settings import AHEAD_ITEMS, LateModule, Settings, next_items

@@ -36,8 +36,7 @@ from typing import (
 from kvdb.client import arguments
 from kvdb.client import client as twisted
 from kvdb.client.arguments import LOCK_SECONDS, Bytes
-from kvdb.client.listing import BlockingListing
-from kvdb.client.listing_types import ListMethod, PagesMethod
+from kvdb.client.listing import BlockingListing, ListMethod, PagesMethod
 from kvdb.client.network.addresses import Key
 from kvdb.client.network.blocking import BlockingTransport, run
 from kvdb.client.settings import AHEAD_ITEMS, LateModule, Settings, next_items
