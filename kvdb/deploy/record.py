@@ -7,13 +7,12 @@ from __future__ import annotations
 import json
 import re
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from attrs import asdict, field, fields_dict, frozen
-from attrs.validators import and_, deep_iterable, ge, instance_of, le
+from attrs import NOTHING, Attribute, asdict, field, fields_dict, frozen
 
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.files import read_text
@@ -27,9 +26,27 @@ RECORD_FORMAT: Final = 2
 
 _CLIENT_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@:-]{0,63}")
 
-_IS_PORT: Final = and_(instance_of(int), ge(1), le(65535))
-_IS_DAYS: Final = and_(instance_of(int), ge(1), le(MAX_VALID_DAYS))
-_IS_TEXT: Final = instance_of(str)
+_KINDS: Final[dict[str, tuple[type, type, str]]] = {
+    "int": (int, object, "a whole number, without quotes"),
+    "str": (str, object, "a text in quotes"),
+    "bool": (bool, object, "true or false, without quotes"),
+    "list[str]": (list, str, 'a list of texts, as in ["a", "b"]'),
+    "list[Machine]": (list, dict, "a [[machines]] table for each machine"),
+    "dict[str, Any]": (dict, object, "a table"),
+}
+"""For the annotation of each field: the type of its value in TOML, that of the value's
+items, and how a message describes both."""
+
+
+def _up_to(most: int) -> Callable[[object, Attribute[int], int], None]:
+    """Return a validator that accepts the numbers from 1 to `most`."""
+
+    def check(_record: object, checked: Attribute[int], value: int) -> None:
+        if not 1 <= value <= most:
+            name = checked.name.replace("_", "-")
+            raise ValueError(f"{name} must be from 1 to {most}, and is {value}")
+
+    return check
 
 
 def parse_user(name: str) -> str:
@@ -92,8 +109,6 @@ def _check_release(_record: object, _field: object, name: str) -> None:
 
 
 def _parse_certificate_names(names: Sequence[str]) -> list[str]:
-    if not isinstance(names, list) or not all(isinstance(one, str) for one in names):
-        raise DeployError("certificate-names must be a list of hosts")
     try:
         return [parse_host(name) for name in names]
     except DeployError as error:
@@ -116,11 +131,11 @@ class Machine:
     """
 
     host: str = field(converter=parse_host)
-    peer_port: int = field(validator=_IS_PORT)
-    installation: str = field(validator=_IS_TEXT)
-    joined_as: int = field(validator=instance_of(int))
-    user: str = field(default="", validator=_IS_TEXT)
-    replica: bool = field(default=False, validator=instance_of(bool))
+    peer_port: int = field(validator=_up_to(65535))
+    installation: str
+    joined_as: int
+    user: str = ""
+    replica: bool = False
     options: dict[str, Any] = field(factory=dict, converter=parse_options, hash=False)
 
     @property
@@ -149,17 +164,17 @@ class Record:
     @ivar options: the options of all members.  False leaves an option out.
     """
 
-    port: int = field(validator=_IS_PORT)
-    listen_host: str = field(validator=_IS_TEXT)
-    days: int = field(validator=_IS_DAYS)
-    ca_days: int = field(validator=_IS_DAYS)
-    bin_dir: str = field(validator=_IS_TEXT)
-    founders: list[str] = field(validator=deep_iterable(_IS_TEXT, instance_of(list)))
-    clients: list[str] = field(validator=deep_iterable(_IS_TEXT, instance_of(list)))
+    port: int = field(validator=_up_to(65535))
+    listen_host: str
+    days: int = field(validator=_up_to(MAX_VALID_DAYS))
+    ca_days: int = field(validator=_up_to(MAX_VALID_DAYS))
+    bin_dir: str
+    founders: list[str]
+    clients: list[str]
     machines: list[Machine]
-    backup_url: str = field(default="", validator=_IS_TEXT)
-    source: str = field(default="", validator=_IS_TEXT)
-    release: str = field(default="", validator=[_IS_TEXT, _check_release])
+    backup_url: str = ""
+    source: str = ""
+    release: str = field(default="", validator=_check_release)
     options: dict[str, Any] = field(factory=dict, converter=parse_options)
     certificate_names: list[str] = field(
         factory=list, converter=_parse_certificate_names
@@ -244,18 +259,17 @@ def read_record(path: Path) -> Record:
     """
     values = _with_underscores(read_toml(path))
     _check_format(path, values.pop("format", 1))
+    values.setdefault("machines", [])
     _check_fields(path, values, Record)
+    tables = [_with_underscores(one) for one in values.pop("machines")]
+    for table in tables:
+        _check_fields(path, table, Machine)
     try:
-        for table in values.get("machines", []):
-            _check_fields(path, _with_underscores(table), Machine)
-    except (TypeError, AttributeError):
-        raise DeployError(f"{path} is damaged: write [[machines]]") from None
-    try:
-        machines = [Machine(**_with_underscores(m)) for m in values.pop("machines", [])]
+        machines = [Machine(**table) for table in tables]
         record = Record(machines=machines, **values)
         for name in (*record.clients, *(one.user for one in machines if one.user)):
             parse_user(name)
-    except (TypeError, ValueError, AttributeError, DeployError) as error:
+    except (ValueError, DeployError) as error:
         raise DeployError(f"{path} is damaged: {error.args[0]}") from None
     if not machines:
         raise DeployError(f"{path} is damaged: it lists no machines")
@@ -280,6 +294,17 @@ def _check_fields(
             f"{path}: {unknown[0].replace('_', '-')} is unknown here: a member's"
             " options belong under [options], or under a machine's [machines.options]"
         )
+    owner = "a machine's " if kind is Machine else ""
+    for key, wanted in fields_dict(kind).items():
+        name = owner + key.replace("_", "-")
+        if key not in table:
+            if wanted.default is NOTHING:
+                raise DeployError(f"{path} is damaged: {name} is missing")
+            continue
+        value, (outer, inner, described) = table[key], _KINDS[str(wanted.type)]
+        items = value if isinstance(value, list) else []
+        if type(value) is not outer or not all(isinstance(i, inner) for i in items):
+            raise DeployError(f"{path} is damaged: {name} must be {described}")
 
 
 def _with_underscores(table: Mapping[str, Any]) -> dict[str, Any]:

@@ -1,5 +1,6 @@
 """The formats of `cluster.toml`."""
 
+import re
 import tarfile
 
 import pytest
@@ -30,3 +31,29 @@ def test_an_unknown_format_is_refused(tmp_path, number, reason):
     path.write_text(f"format = {number}\na-later-field = 1\n")
     with pytest.raises(DeployError, match=reason):
         read_record(path)
+
+
+@pytest.mark.parametrize(
+    "value", ['"5"', "5", "0", "1.5", "true", "[5]", '["a"]', "{a = 1}", "2026-12-17"]
+)
+def test_no_mistake_is_described_in_pythons_words(tmp_path, record, value):
+    path, lines = tmp_path / "cluster.toml", record_text(record).splitlines()
+    extra = ["backup-url", "source", "release", "certificate-names"]
+    texts = [f"{name} = {value}\n{record_text(record)}" for name in extra]
+    texts += [
+        f"{record_text(record)}{name} = {value}" for name in ("replica", "options")
+    ]
+    for number, line in enumerate(lines):
+        if found := re.match(r"[\w-]+ = ", line):
+            for new in ("", found[0] + value):
+                texts.append("\n".join([*lines[:number], new, *lines[number + 1 :]]))
+    messages = []
+    for text in texts:
+        path.write_text(text)
+        try:
+            read_record(path)
+        except DeployError as error:
+            messages.append(str(error).removeprefix(str(path)))
+    assert " is damaged: port is missing" in messages
+    assert " is damaged: a machine's peer-port is missing" in messages
+    assert not [one for one in messages if re.search(r"class|object|_|\(got|<", one)]
