@@ -229,6 +229,7 @@ def restore_continuous(
             "cluster_id": f"{made.cluster_id:016x}",
             **({"history": made.history} if made.history else {}),
             "restored_revision": made.restored_revision,
+            **({"last_write": exact_utc(made.written_ms)} if made.written_ms else {}),
             "revision": made.revision,
             "keys": made.keys,
             "digest": made.digest,

@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Final
 
 import click
+from attrs import asdict, astuple
 
-from kvdb.cli.runtime.console import DONE, FAILED
+from kvdb.cli.runtime.console import DONE, FAILED, table
 from kvdb.cli.runtime.moments import Moment, MomentType
 from kvdb.cli.runtime.offline_command import (
     is_json,
@@ -32,12 +33,12 @@ from kvdb.deploy.administrator import (
     open_administrator,
 )
 from kvdb.deploy.apply.connection import Connection
-from kvdb.deploy.apply.plan import Choices, Plan
+from kvdb.deploy.apply.plan import Choices, Contents, Plan
 from kvdb.deploy.apply.recovery import Recovery
 from kvdb.deploy.apply.refounding import Refounding
 from kvdb.deploy.apply.restore import Backup, Restore
 from kvdb.deploy.apply.rollout import Rollout
-from kvdb.deploy.apply.source import is_git_url, own_source
+from kvdb.deploy.apply.source import is_git_url, own_source, with_login
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.hosts import parse_host
 from kvdb.deploy.install import Action
@@ -265,10 +266,19 @@ def apply(
             plan = rollout.plan()
         except DeployError as error:
             raise DeployError(f"nothing was changed: {error}") from None
-        has_changes = _show(rollout, plan)
+        data = {}
+        if isinstance(rollout, Restore):
+            try:
+                data = rollout.compare(not dry_run and (yes or _has_terminal()))
+            except DeployError as error:
+                note(f"no member was changed: {error}")
+                return FAILED
+        has_changes = _show(rollout, plan, data)
         if dry_run:
             return DONE
         if has_changes and not yes and not confirm("Apply these changes?", "--yes"):
+            if isinstance(rollout, Restore):
+                rollout.discard()
             return FAILED
         if plan.outage and not allow_outage:
             if not confirm("Interrupt the service?", "--allow-outage"):
@@ -311,7 +321,7 @@ def _serves(admin: Administrator, host: str) -> bool:
 def _source(admin: Administrator, given: str | None) -> str:
     if given:
         return given if is_git_url(given) else str(Path(given).expanduser().absolute())
-    return admin.record.source or own_source()
+    return with_login(admin.record.source, admin.path) or own_source()
 
 
 class SudoPassword:
@@ -341,8 +351,8 @@ def confirm(question: str, flag: str) -> bool:
     return click.confirm(question, err=True)
 
 
-def _show(rollout: Rollout | Refounding, plan: Plan) -> bool:
-    """Print the plan, and return whether it changes anything."""
+def _show(rollout: Rollout | Refounding, plan: Plan, data: dict[str, Contents]) -> bool:
+    """Print the plan and a restore's `data`, and return whether anything changes."""
     targets = rollout.targets
     for text in plan.notes:
         note(text)
@@ -351,12 +361,17 @@ def _show(rollout: Rollout | Refounding, plan: Plan) -> bool:
             {"host": one.host, "action": one.action.value, "changes": one.details}
             for one in targets
         ]
-        outage = plan.outage or None
-        json_line({"machines": machines, "cluster": plan.steps, "outage": outage})
+        fields = {"machines": machines, "cluster": plan.steps}
+        more = {"data": {name: asdict(data[name]) for name in data}} if data else {}
+        json_line({**fields, "outage": plan.outage or None, **more})
     else:
         sections = [(f"{one.host}: {one.intention}", one.details) for one in targets]
         if plan.steps:
             sections.append(("the cluster:", plan.steps))
+        if data:
+            rows = [(name, *astuple(one)) for name, one in data.items()]
+            heads = ("", "TIME", "REVISION", "KEYS")
+            sections.append(("the data:", table(heads, rows, right=heads[2:])))
         for heading, details in sections:
             line(heading)
             for text in details:

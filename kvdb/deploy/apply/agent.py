@@ -381,7 +381,7 @@ class Agent:
 
         @param identity: the private key of an encrypted backup, in base64.
         @param variables: a login for S3, in place of the service's.
-        @return: its `output`, the `result` in it, its `notes`, and its `error` if any.
+        @return: what `outcome_of` makes of its output.
         """
         own = self._environment()
         left_out = ("KVDB_", "AWS_") if variables else ("KVDB_",)
@@ -391,18 +391,7 @@ class Agent:
             if identity:
                 environment["KVDB_BACKUP_IDENTITY_FILE"] = str(directory / "key")
             command = [program, *words, "--json"]
-            status, output, log = self._capture(
-                command, environment | (variables or {})
-            )
-        results, remarks = _objects(output), _objects(log)
-        errors = [one["error"] for one in (*results, *remarks) if "error" in one]
-        error = errors[0] if errors else _reason(log) or f"status {status}"
-        return {
-            "output": output,
-            "result": next((one for one in results if "error" not in one), None),
-            "notes": [one["note"] for one in remarks if "note" in one],
-            "error": error if status else "",
-        }
+            return outcome_of(*self._capture(command, environment | (variables or {})))
 
     def stage(self) -> None:
         """
@@ -664,6 +653,23 @@ class Agent:
                         _send(RESPONSE_MARK + json.dumps({"note": note}))
                 else:
                     return process.returncode, output, log
+
+
+def outcome_of(status: int, output: str, log: str) -> dict[str, Any]:
+    """
+    Interpret the exit status, output and errors of a `kvdbctl` that ran with `--json`.
+
+    @return: its `output`, the `result` in it, its `notes`, and its `error` if any.
+    """
+    results, remarks = _objects(output), _objects(log)
+    errors = [one["error"] for one in (*results, *remarks) if "error" in one]
+    error = errors[0] if errors else _reason(log) or f"status {status}"
+    return {
+        "output": output,
+        "result": next((one for one in results if "error" not in one), None),
+        "notes": [one["note"] for one in remarks if "note" in one],
+        "error": error if status else "",
+    }
 
 
 def _objects(text: str) -> list[dict[str, Any]]:

@@ -81,6 +81,14 @@ class Members(Probe):
         """
         return self._call(host, "/_/status")
 
+    def count_keys(self, host: str) -> int:
+        """
+        Return the number of keys in the member on `host`, which needs no majority.
+
+        @raise NoAnswer: the member does not count them.
+        """
+        return int(self._call(host, "/_/kv?count_only=true&consistency=stale")["count"])
+
     def add_member(self, host: str, machine: Machine, wait: float) -> int:
         """
         Add the member of `machine` unless the cluster has it, and return its id.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
 from collections.abc import Sequence
 from typing import Any, Final
@@ -131,6 +132,23 @@ class Target:
             ]:
                 return member
         return {}
+
+
+def _to_the_second(time: str | None) -> str | None:
+    return time and re.sub(r"(\.\d+)?(Z|\+00:00)$", "Z", time)
+
+
+@frozen
+class Contents:
+    """
+    What a backup or a running cluster holds.  A field is None if it is not known.
+
+    @ivar time: the time of that state, in UTC, as in 2026-12-17T09:30:00Z.
+    """
+
+    time: str | None = field(converter=_to_the_second)
+    revision: int
+    keys: int | None
 
 
 @frozen

@@ -28,6 +28,7 @@ from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
 from kvdb.deploy.lost_machines import absent_lost, listed_lost, record_lost
 from kvdb.deploy.probe import NoAnswer
+from kvdb.store.commands import REVISION_STEP
 
 
 class Recovery(Refounding):
@@ -56,11 +57,13 @@ class Recovery(Refounding):
         self._flags += ["--without-accounts"] * without_accounts
         self._preparation = self._rollout(remotes)
         self._founder: Target | None = None  # the machine that has the recovered data
+        self._highest = 0  # the highest revision that any machine shows
 
     def plan(self) -> Plan:
         self._survey()
         notes = self._preparation.plan_releases()
         logs = {one.host: self._ask(one) for one in self.targets}
+        self._highest = max([0, *(one.get("revision", 0) for one in logs.values())])
         self._founder = self._earlier_founder(logs)
         if self._founder is not None:
             steps = [
@@ -69,9 +72,12 @@ class Recovery(Refounding):
         else:
             self._check_no_majority(logs)
             steps = self._plan_survivors(logs)
+        recovered = self._noted().get("cluster-id") if self._founder else None
         for target in self.targets:
-            is_running = target.survey["is_running"]
-            target.action = Action.RESTART if is_running else Action.START
+            if not target.survey["is_running"]:
+                target.action = Action.START
+            elif not recovered or logs[target.host].get("cluster_id") != recovered:
+                target.action = Action.RESTART
         steps.append("add the other machines as new members, one at a time")
         steps += [
             f"remove {host} from {RECORD_FILE}; its old member must never start again"
@@ -280,9 +286,12 @@ class Recovery(Refounding):
         self._report(f"{best.host} has the newest log, and is recovered")
         if best.machine.replica:
             self._report(f"the replica on {best.host} becomes the first voter")
-        target = f"--to={workspaces[best.host]}/data"
+        # A machine that is named as lost may have a later cluster, as when a restore is
+        # taken back, and clients must not see its revisions a second time.
+        step = REVISION_STEP + max(0, self._highest - logs[best.host]["revision"])
+        words = [f"--to={workspaces[best.host]}/data", f"--revision-step={step}"]
         made = self._offline(
-            best, *self._recover_words(best), *self._flags, target, "--yes"
+            best, *self._recover_words(best), *self._flags, *words, "--yes"
         )
         self._report(f"recovered {made['keys']} keys, at revision {made['revision']}")
         record_lost(self._admin, self._lost_members(logs))

@@ -22,8 +22,8 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from attrs import evolve
@@ -86,15 +86,24 @@ class Refounding(ABC):
         """
         if not allow_outage and (outage := self._outage()):
             raise DeployError(f"{outage}: confirm with --allow-outage")
-        try:
+        with self._discarding_on_error():
             remaining = self._execute()
-        except DeployError:
-            for target in self.targets:
-                with suppress(DeployError):
-                    target.remote.call("discard")
-            raise
         (self._admin.path / UNFINISHED_FILE).unlink()
         return remaining
+
+    def discard(self) -> None:
+        """Delete what has been prepared on the machines, and is not in use."""
+        for target in self.targets:
+            with suppress(DeployError):
+                target.remote.call("discard")
+
+    @contextmanager
+    def _discarding_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except DeployError:
+            self.discard()
+            raise
 
     @abstractmethod
     def _execute(self) -> str:
@@ -125,13 +134,16 @@ class Refounding(ABC):
         @param more: further arguments of `Agent.offline`.
         @raise DeployError: it has failed.
         """
-        done = self._try_offline(target, *words, **more)
+        return self._result(target.host, self._try_offline(target, *words, **more))
+
+    def _result(self, host: str, done: Mapping[str, Any]) -> Any:
+        """Show the remarks of a command that `host` has run, and return its result."""
         for text in done["notes"]:
             # Such advice is for an operator who runs the command by hand.
             if not re.search(r"chown|restore the other members", text):
-                self._report(f"{target.host}: {text}")
+                self._report(f"{host}: {text}")
         if done["error"]:
-            raise DeployError(f"{target.host}: {done['error']}")
+            raise DeployError(f"{host}: {done['error']}")
         return done["result"]
 
     def _try_offline(self, target: Target, *words: object, **more: object) -> Any:

@@ -1,6 +1,9 @@
 """
 `apply --restore`: runs `kvdbctl snapshot restore` on every machine, and starts the
 members with the result.
+
+Rule: what is restored is what the operator was shown.  A continuous backup grows while
+they decide, so its first reading fixes the history and the revision for all later ones.
 """
 
 from __future__ import annotations
@@ -8,10 +11,13 @@ from __future__ import annotations
 import json
 import re
 import secrets
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote
@@ -23,6 +29,7 @@ from kvdb.backup.file_directory import newest_backup
 from kvdb.backup.names import split_selector
 from kvdb.backup.storage.destination import is_continuous
 from kvdb.common.recorded_times import exact_utc
+from kvdb.common.scratch_directory import scratch_directory
 from kvdb.deploy import machine_users, templates
 from kvdb.deploy.administrator import (
     ADMIN_NAME,
@@ -33,9 +40,9 @@ from kvdb.deploy.administrator import (
     new_machine,
     voters_among,
 )
-from kvdb.deploy.apply.agent import PROGRESS_SECONDS, encoded
+from kvdb.deploy.apply.agent import EXTRA_MODULES, PROGRESS_SECONDS, encoded, outcome_of
 from kvdb.deploy.apply.connection import Remote
-from kvdb.deploy.apply.plan import Choices, Plan, Target
+from kvdb.deploy.apply.plan import Choices, Contents, Plan, Target
 from kvdb.deploy.apply.refounding import Refounding
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
@@ -54,6 +61,9 @@ _S3_VARIABLES: Final = (
     "AWS_ENDPOINT_URL",
     "AWS_ENDPOINT_URL_S3",
 )
+
+_Run = Callable[..., dict[str, Any]]
+"""Runs `kvdbctl` with the given words on one computer, and returns its result."""
 
 
 @frozen(kw_only=True)
@@ -76,7 +86,10 @@ class Backup:
 
 
 class Restore(Refounding):
-    """The restore of `backup` onto all recorded machines."""
+    """
+    The restore of `backup` onto all recorded machines: call `plan`, then `compare` to
+    show the operator what it does to the data, and then `execute`.
+    """
 
     def __init__(
         self,
@@ -94,6 +107,9 @@ class Restore(Refounding):
         extras = ["s3"] * is_in_s3 + ["age"] * ("identity" in self._secrets)
         super().__init__(admin, remotes, evolve(choices, extras=extras), report)
         self._preparation = self._rollout(remotes)
+        self._revision = backup.revision
+        self._contents: Contents | None = None  # of the backup, once it has been read
+        self._made: dict[str, Any] = {}  # the result, once every founder has restored
         urls = [one.peer_url for one in voters_among(admin.record.machines)]
         moment = backup.given_time or backup.time_ms
         self._request = json.dumps(
@@ -128,8 +144,6 @@ class Restore(Refounding):
         for target in self.targets:
             is_running = target.survey["is_running"]
             target.action = Action.RESTART if is_running else Action.START
-            if self._upload is not None and not target.machine.replica:
-                target.details.append(f"copy {self._upload} to it")
             if target.survey["has_data"]:
                 target.details.append("move its data aside")
             if target.machine.replica:
@@ -137,6 +151,28 @@ class Restore(Refounding):
             else:
                 target.details.append("give it the restored data")
         return Plan(notes, self._steps(), self._outage())
+
+    def compare(self, may_prepare: bool) -> dict[str, Contents]:
+        """
+        Read the whole backup, and return its contents under "backup" and those of the
+        running cluster under "cluster".  One that cannot be asked is left out.
+
+        @param may_prepare: whether to do all that changes no member: to install the
+            release and restore the backup on each machine, beside the present ones.
+        @raise DeployError: the backup cannot be restored.
+        """
+        if self._is_restored():
+            return {}
+        # It is not harmless to give the backup to a stranger's machine, or to empty a
+        # workspace that an interrupted run still needs.
+        is_switching = any(one.survey["is_switching"] for one in self.targets)
+        with self._discarding_on_error():
+            if may_prepare and not (self._outage() or is_switching):
+                self._prepare()
+            else:
+                self._preview()
+        found = {"backup": self._contents, "cluster": self._running_contents()}
+        return {name: one for name, one in found.items() if one is not None}
 
     @property
     def _founders(self) -> list[Target]:
@@ -156,11 +192,10 @@ class Restore(Refounding):
             state = (
                 f"revision {backup.revision}" if backup.revision else "the newest state"
             )
-        steps = [f"restore {state} from {backup.place}, as a new cluster"]
-        if "identity" in self._secrets:
-            steps.append(f"lend the machines the key in {IDENTITY_VARIABLE}")
-        if "variables" in self._secrets:
-            steps.append("lend the machines your AWS_* variables")
+        origin = backup.place
+        if self._upload is not None and self._upload.is_file():
+            origin = str(self._upload)  # which may be the newest file in a directory
+        steps = [f"restore {state} from {origin}, as a new cluster"]
         if any(one.survey["has_data"] for one in self.targets):
             steps.append("stop all members: writes after the restored state are lost")
         if backup.without_accounts:
@@ -176,7 +211,7 @@ class Restore(Refounding):
 
     def _replace_data(self) -> None:
         self._preparation.install_releases()
-        made = self._restore_all()
+        made = self._made or self._prepare()
         restored = made.get("restored_revision")
         self._report(
             f"restored {made['keys']} keys"
@@ -186,66 +221,138 @@ class Restore(Refounding):
         progress: dict[str, object] = {"request": self._request}
         if self._backup.time_ms is not None:
             progress["time_ms"] = self._backup.time_ms
-        for target in self._founders:
-            target.remote.call("stage")
         self._stop("--restore", **progress)
         for target in self.targets:
             self._switch(target, uninstall=target.is_new or target.machine.replica)
         self._record_founders()
         self._note_unfinished("--restore", **progress, switched=True)
 
-    def _restore_all(self) -> dict[str, Any]:
-        """Prepare the new data on every machine, and return the command's result."""
-        backup, first = self._backup, self._founders[0]
+    def _prepare(self) -> dict[str, Any]:
+        """Put the new data beside the old on every machine, and return the result."""
+        self._preparation.build_releases()
+        first = self._founders[0]
         words = [f"--cluster-token={secrets.token_hex(8)}"]
-        words += ["--without-accounts"] * backup.without_accounts
-        if backup.time_ms is not None:
-            words.append(f"--time={exact_utc(backup.time_ms)}")
-        elif backup.revision is not None:
-            words.append(f"--revision={backup.revision}")
         places = self._deliver(first)
         highest = self._highest_revision(places[0])
         # Data from etcd keeps its revisions unless they have been used here.
-        step = [f"--revision-step={REVISION_STEP}"] * bool(highest)
-        made = self._restore(first, places, words + step)
+        step = REVISION_STEP if highest else 0
+        made = self._restore_on(first, places, words, step)
         # The old cluster may still be writing, so a narrow lead is not enough.
         if highest and made["revision"] < highest + REVISION_STEP // 2:
             self._report(f"revision {highest} has been used, so the step is raised")
-            step = [f"--revision-step={highest - made['revision'] + 2 * REVISION_STEP}"]
-            made = self._restore(first, self._deliver(first), words + step)
-        if (
-            backup.time_ms is None
-            and not backup.revision
-            and "restored_revision" in made
-        ):
-            words.append(f"--revision={made['restored_revision']}")
-        self._history = made.get("history", self._history)
+            step = highest - made["revision"] + 2 * REVISION_STEP
+            made = self._restore_on(first, self._deliver(first), words, step)
         for target in self._founders[1:]:
-            other = self._restore(target, self._deliver(target), words + step)
+            other = self._restore_on(target, self._deliver(target), words, step)
             if other["cluster_id"] != made["cluster_id"]:
                 raise DeployError(
                     f"{first.host} and {target.host} have restored different data: name"
                     " a backup that is the same for all, or a --time that has passed"
                 )
+        for target in self._founders:
+            target.remote.call("stage")
+        self._made = made
         return made
 
-    def _restore(
-        self, target: Target, places: tuple[str, str], words: list[str]
+    def _preview(self) -> None:
+        """Restore the backup once and delete the result, without installing kvdb."""
+        for target in self._founders:
+            is_busy = target.survey["is_switching"]
+            if target.is_ours and not (target.needs_build or is_busy):
+                self._restore_on(target, self._deliver(target), [], 0)
+                target.remote.call("discard")
+                return
+        # Without a login, an S3 client would use this computer's own role, if any.
+        is_in_reach = self._upload is not None or "variables" in self._secrets
+        modules = (EXTRA_MODULES[one] for one in self._choices.extras)
+        if not (is_in_reach and all(map(find_spec, modules))):
+            self._report(
+                "warning: the backup has not been read, because no machine is ready"
+                " to, and this computer lacks the file, the login or an extra for it"
+            )
+            return
+        self._report("reading the backup on this computer")
+        with scratch_directory() as scratch:
+            places = str(self._upload or self._place), scratch
+            self._restore(self._run_here, places, ["--id=1"], 0)
+
+    def _run_here(self, *words: str) -> dict[str, Any]:
+        done = subprocess.run(
+            [sys.executable, "-m", "kvdb.cli", *words, "--json"],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            env=self._backup.environment,
+            check=False,
+        )
+        outcome = outcome_of(done.returncode, done.stdout, done.stderr)
+        return dict(self._result("this computer", outcome))
+
+    def _restore_on(
+        self, target: Target, places: tuple[str, str], words: list[str], step: int
     ) -> dict[str, Any]:
         self._report(f"{target.host}: restoring, beside the present data")
-        place, workspace = places
+        run = partial(self._offline, target, **self._secrets)
+        own = f"--id={self._founders.index(target) + 1}"
+        return self._restore(run, places, [own, *words], step)
+
+    def _restore(
+        self, run: _Run, places: tuple[str, str], words: list[str], step: int
+    ) -> dict[str, Any]:
+        """
+        Run `snapshot restore`, and note what the backup holds.
+
+        @param places: where the computer finds the backup, and its empty workspace.
+        @param step: how far to advance the revisions; 0 for the command's default.
+        """
+        backup, (place, workspace) = self._backup, places
         urls = ",".join(one.machine.peer_url for one in self._founders)
-        made: dict[str, Any] = self._offline(
-            target,
-            *("snapshot", "restore", f"--data-dir={workspace}/data", *words),
-            *(f"--id={self._founders.index(target) + 1}", f"--cluster={urls}"),
-            f"{place}#{self._history}" if self._history else place,
-            **self._secrets,
-        )
+        words = [*words, f"--data-dir={workspace}/data", f"--cluster={urls}"]
+        if step:
+            words.append(f"--revision-step={step}")
+        if backup.without_accounts:
+            words.append("--without-accounts")
+        if backup.time_ms is not None:
+            words.append(f"--time={exact_utc(backup.time_ms)}")
+        elif self._revision is not None:
+            words.append(f"--revision={self._revision}")
+        selected = f"{place}#{self._history}" if self._history else place
+        made = run("snapshot", "restore", *words, selected)
+        self._history = made.get("history", self._history)
+        self._revision = made.get("restored_revision")
+        if self._contents is not None:
+            return made
+        if self._revision is not None:
+            # Release 0.5.0 has no such field, but names the time in a remark.
+            written, revision = made.get("last_write"), self._revision
+        elif "needed_options" in made:  # the files of etcd, which record no time
+            written, revision = None, made["revision"] - step
+        else:
+            header = run("snapshot", "verify", place)
+            written, revision = header["taken"], header["revision"]
+        self._contents = Contents(written, revision, made["keys"])
         return made
+
+    def _running_contents(self) -> Contents | None:
+        """Return what the running member with the highest revision holds, if any."""
+        revisions = {}
+        for target in self.targets:
+            with suppress(NoAnswer):
+                revisions[target.host] = self._members.status(target.host)["revision"]
+        if not revisions:
+            return None
+        host, keys = max(revisions, key=revisions.__getitem__), None
+        with suppress(NoAnswer):
+            keys = self._members.count_keys(host)
+        return Contents(exact_utc(int(time.time() * 1000)), revisions[host], keys)
 
     def _deliver(self, target: Target) -> tuple[str, str]:
         """Return where a machine finds the backup, and its empty workspace."""
+        if "identity" in self._secrets:
+            self._report(f"{target.host}: lending it the key in {IDENTITY_VARIABLE}")
+        if "variables" in self._secrets:
+            self._report(f"{target.host}: lending it your AWS_* variables")
         workspace, top = self._workspace(target), self._upload
         if top is None:
             return self._place, workspace

@@ -43,7 +43,7 @@ from kvdb.deploy.apply.connection import NoContact, Refusal, Remote
 from kvdb.deploy.apply.members import Members
 from kvdb.deploy.apply.plan import Choices, Plan, Target
 from kvdb.deploy.apply.releases import Releases
-from kvdb.deploy.apply.source import shown
+from kvdb.deploy.apply.source import keep_login, shown
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
 from kvdb.deploy.probe import NoAnswer
@@ -296,13 +296,18 @@ class Rollout:
             )
         return [*_environment_notes(self._admin, self.targets), *self._releases.notes]
 
-    def install_releases(self) -> None:
-        """Carry out `plan_releases`, and let each machine check its files."""
+    def build_releases(self) -> None:
+        """Put the planned releases on the machines, where no member uses them yet."""
         self._releases.keep_wheels()
-        self._update_directories(self._admin)
         for target in self.targets:
             if target.needs_build:
                 self._releases.build(target)
+
+    def install_releases(self) -> None:
+        """Carry out `plan_releases`, and let each machine check its files."""
+        self.build_releases()
+        self._update_directories(self._admin)
+        for target in self.targets:
             target.flags = ["--update", *["--replace"] * target.is_new]
             self._check_files(self._admin, target, has_keys=True)
         self._publish_version()
@@ -388,7 +393,8 @@ class Rollout:
             evolve(one, user=one.user or machine_users.own_user(one.installation))
             for one in admin.record.machines
         ]
-        source, release = self._choices.source, self._releases.name
+        source = keep_login(self._choices.source, admin.path)
+        release = self._releases.name
         admin.change(
             evolve(admin.record, source=source, release=release, machines=machines)
         )

@@ -6,7 +6,8 @@ Rules:
 * pip gets a path and never kvdb's name, because anybody could publish a package of that
   name.  A git URL is fetched here, with the operator's keys.
 * A wheel is built here, in a temporary copy of the source, and only when it is needed.
-* A URL may hold a token, so a source is printed only as `shown` returns it.
+* A URL may hold a token, so a source is printed only as `shown` returns it, and put
+  into `cluster.toml`, which teams keep in git, only as `keep_login` returns it.
 """
 
 from __future__ import annotations
@@ -29,11 +30,16 @@ from attrs import field, frozen
 
 from kvdb.deploy.apply.agent import EXTRA_MODULES, Failure, encoded, run_program
 from kvdb.deploy.errors import DeployError
+from kvdb.deploy.files import read_text, write_file
 
 MAX_SOURCE_BYTES: Final = 64 << 20
 """The largest wheel, or sum of a checkout's source files, that is installed."""
 
 WHEEL_NAME: Final = re.compile(r"kvdb_raft-[^/]+\.whl")
+
+LOGIN_FILE: Final = "source.key"
+"""Holds a git URL with its token, in the administrator's directory.  The `.gitignore`
+that any release has written leaves out the names that end like this."""
 
 _SOURCE_PARTS: Final = ("pyproject.toml", "README.md", "LICENSE", "kvdb", "twisted")
 """What a wheel is built from.  The rest of a checkout may hold data or keys."""
@@ -152,6 +158,30 @@ def shown(source: str) -> str:
     if re.match(r"git\+ssh://[\w.-]+@", source):
         return source  # ssh logs in with a key
     return _CREDENTIALS.sub(r"\1****@", source, count=1)
+
+
+def keep_login(source: str, directory: Path) -> str:
+    """Move any token of `source` to `LOGIN_FILE` in `directory`; return the rest."""
+    public = _without_login(source)
+    if public == source:
+        (directory / LOGIN_FILE).unlink(missing_ok=True)
+    else:
+        write_file(directory / LOGIN_FILE, f"{source}\n")
+    return public
+
+
+def with_login(source: str, directory: Path) -> str:
+    """Return the recorded `source` with the token that `keep_login` has taken out."""
+    path = directory / LOGIN_FILE
+    kept = read_text(path).strip() if path.exists() else source
+    # A colleague may have recorded another source, whose server must not get the token.
+    return kept if _without_login(kept) == source else source
+
+
+def _without_login(source: str) -> str:
+    if not is_git_url(source):
+        return source
+    return shown(source).replace("****@", "").replace("?****", "")
 
 
 def read_source(source: str, base: Path) -> Source:

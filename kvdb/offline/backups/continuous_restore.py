@@ -37,6 +37,7 @@ class RestoredPoint:
     @ivar was_locked: see `kvdb.offline.restore.Restored`.
     @ivar backup_end_ms, history, other_histories: see
         `kvdb.offline.backups.point_in_time.Rebuilt`.
+    @ivar written_ms: the time of the last write in the restored state, if it is known.
     """
 
     cluster_id: int
@@ -49,6 +50,7 @@ class RestoredPoint:
     backup_end_ms: int | None
     history: str = ""
     other_histories: Sequence[str] = ()
+    written_ms: int | None = None
 
 
 def restore_point(
@@ -76,6 +78,7 @@ def restore_point(
         with rebuilt(storage, engines, progress, revision, time_ms) as found:
             old = found.store
             first_revision = moved_on(old.revision, cluster.revision_step)
+            written_ms = old.time_of(old.revision)
             old.engine.flush()  # frees its write buffers before others fill
             origin, digest = found.replay.replace(
                 lambda engine: _copy(old, engine, cluster.without_accounts)
@@ -96,6 +99,7 @@ def restore_point(
         found.backup_end_ms,
         found.history,
         found.other_histories,
+        written_ms,
     )
 
 

@@ -111,6 +111,7 @@ def test_members_get_the_same_store_from_other_objects(tmp_path, cluster):
 def test_restore_a_time(tmp_path, cluster, time):
     result = restore(cluster.storage.url, tmp_path / "new", "--time", time)
     assert json.loads(result.stdout)["restored_revision"] == 3
+    assert "2023-11-14" < json.loads(result.stdout)["last_write"] < "2023-11-15T00:30"
     assert "--time 2023-11-15T00:30:00.000Z" in result.stderr
     assert "the backup ends" not in result.stderr
 

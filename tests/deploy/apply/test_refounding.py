@@ -1,7 +1,9 @@
 """`apply --restore` and `--recover`, on machines whose data is one small file."""
 
 import json
+import os
 import shutil
+import tarfile
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
@@ -11,7 +13,7 @@ from attrs import evolve
 
 from kvdb.common.lost_members import LOST_MEMBERS_FILE, parse_lost_members
 from kvdb.deploy.apply.adoption import Adoption
-from kvdb.deploy.apply.plan import Choices
+from kvdb.deploy.apply.plan import Choices, Contents
 from kvdb.deploy.apply.recovery import Recovery
 from kvdb.deploy.apply.restore import Backup, Restore
 from kvdb.deploy.errors import DeployError
@@ -21,6 +23,7 @@ from kvdb.deploy.record import read_toml
 from kvdb.store.commands import REVISION_STEP
 from tests.deploy.apply import site as simulated
 from tests.deploy.conftest import HOSTS
+from tests.releases.samples import SAMPLES
 
 pytestmark = pytest.mark.slow
 
@@ -79,6 +82,7 @@ class Machine(simulated.Machine):
         ]
         own = {"id": (voters + replicas).index(self.url) + 1, "members": members}
         body |= state | own | {"free_member_id": len(members) + 1}
+        body["count"] = state["keys"]
         is_healthy = is_joining or 2 * len({*urls} & {*voters}) > len(voters)
         status = 503 if url.startswith("/health") and not is_healthy else 200
         return status, json.dumps(body).encode()
@@ -90,13 +94,20 @@ class Machine(simulated.Machine):
             return 0, "--dry-run", ""
         if "list" in words:
             return 1, "", json.dumps({"error": "it is no continuous backup"})
+        if "verify" in words:
+            saved = json.loads(Path(command[-2]).read_text())
+            return 0, json.dumps(saved | {"taken": "2026-12-17T09:30:00+00:00"}), ""
         if "restore" in words:
             try:
                 state = json.loads(Path(command[-2]).read_text())
             except ValueError:
                 return 1, "", json.dumps({"error": "the backup is damaged"})
-            state["revision"] += int(words.get("--revision-step", REVISION_STEP))
-            state["cluster_id"], target = words["--cluster-token"], words["--data-dir"]
+            if state.pop("is_continuous", False):
+                state["revision"] = int(words.get("--revision", state["revision"]))
+                state["restored_revision"] = state["revision"]
+                state["last_write"] = "2026-12-17T09:29:59.900Z"
+            state["cluster_id"] = words.get("--cluster-token", "previewed")
+            target = words["--data-dir"]
         elif "--yes" in words:
             assert not self.running
             state, target = (
@@ -108,6 +119,7 @@ class Machine(simulated.Machine):
         else:
             note = f"known to be committed is {self.state['revision']}"
             return 1, "", json.dumps({"note": note})
+        state["revision"] += int(words.get("--revision-step", REVISION_STEP))
         state |= {"voters": words["--cluster"].split(","), "replicas": []}
         self.store(state, target)
         return 0, json.dumps(state), ""
@@ -131,12 +143,20 @@ def prepared(site, kind, *arguments):
     return kind(site.admin(), remotes, choices, site.step, *arguments)
 
 
-def restore(site, text=None, **state):
+SAVED = {"keys": 3, "revision": 4, "last_index": 1, "last_term": 1}
+
+
+def planned_restore(site, text=None, **state):
     path = site.path / "it's $(a) backup"
-    saved = {"keys": 3, "revision": 4, "last_index": 1, "last_term": 1}
-    path.write_text(text or json.dumps(saved))
+    path.write_text(text or json.dumps(SAVED))
     run = prepared(site, Restore, Backup(place=str(path), **state))
     run.plan()
+    return run
+
+
+def restore(site, text=None, **state):
+    run = planned_restore(site, text, **state)
+    run.compare(may_prepare=True)
     run.execute(allow_outage=False)
 
 
@@ -226,6 +246,94 @@ def test_a_damaged_backup_stops_no_member(site):
     assert served(site, "cluster_id") == ["old"] * 3
     assert not list(site.path.glob("*/var/lib/kvdb/.kvdb-incoming"))
     site.apply()
+
+
+def files_of(site):
+    paths = (*site.path.glob("*/[eov]*/**/*"), *site.admin_path.parent.rglob("*"))
+    return {one: one.is_file() and one.read_bytes() for one in paths}
+
+
+@pytest.mark.parametrize("may_prepare", [False, True])
+def test_the_backup_is_compared_with_the_cluster_before_a_member_changes(
+    site, may_prepare
+):
+    before = files_of(site)
+    run = planned_restore(site)
+    data = run.compare(may_prepare)
+    assert data["backup"] == Contents("2026-12-17T09:30:00Z", 4, 3)
+    assert (data["cluster"].revision, data["cluster"].keys) == (10, 5)
+    ready = list(site.path.glob("*/var/lib/kvdb/**/.kvdb-incoming/log/state"))
+    assert len(ready) == (3 if may_prepare else 0)
+    run.discard()  # as when the operator declines
+    assert files_of(site) == before
+    assert served(site, "cluster_id") == ["old"] * 3
+    with pytest.raises(DeployError, match="the backup is damaged"):
+        planned_restore(site, "torn").compare(may_prepare)
+
+
+def test_a_backup_that_grows_is_restored_as_it_was_shown(site):
+    run = planned_restore(site, json.dumps(SAVED | {"is_continuous": True}))
+    assert run.compare(False)["backup"] == Contents("2026-12-17T09:29:59Z", 4, 3)
+    grown = SAVED | {"is_continuous": True, "revision": 9}
+    (site.path / "it's $(a) backup").write_text(json.dumps(grown))
+    run.execute(allow_outage=False)
+    assert served(site, "restored_revision") == [4] * 3
+
+
+def test_a_dry_run_reads_the_backup_here_if_no_machine_has_kvdb(bare):
+    with tarfile.open(SAMPLES / "67e655b.tar.xz") as sample:
+        whole = sample.extractfile("backup").read()
+    bare.rollout()  # which writes the wheel
+    choices = Choices(source=str(next(bare.path.glob("*.whl"))))
+
+    def compare(data):
+        (bare.path / "saved").write_bytes(data)
+        remotes = {host: bare.connect(host) for host in HOSTS}
+        backup = Backup(place=str(bare.path / "saved"), environment=os.environ)
+        run = Restore(bare.admin(), remotes, choices, bare.step, backup)
+        run.plan()
+        return run.compare(may_prepare=False)
+
+    [(name, contents)] = compare(whole).items()
+    assert name == "backup"
+    assert contents.keys and contents.revision and contents.time.startswith("2026-")
+    with pytest.raises(DeployError, match="truncated"):
+        compare(whole[: len(whole) // 2])
+    assert not list(bare.path.glob("*/opt/*"))
+
+
+def test_a_restore_is_taken_back_without_reusing_its_revisions(site):
+    restore(site)
+    first, *others = site.machines.values()
+    for one in site.machines.values():
+        one.store(one.state | {"revision": 3 * REVISION_STEP})
+        one.running = None
+    first.data.rename(first.data.with_name("data.restored"))
+    next(first.data.parent.glob("data.old-*")).rename(first.data)
+    recover(site, *(one.host for one in others))
+    assert served(site, "keys") == [5] * 3
+    assert served(site, "revision") == [4 * REVISION_STEP] * 3
+
+
+def test_a_resumed_recovery_plans_no_restart_of_the_recovered_member(site, monkeypatch):
+    *lost, _ = site.machines.values()
+    for one in lost:
+        one.reinstall()
+
+    def interrupt(*_):
+        raise DeployError("interrupted")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Recovery, "_add", interrupt)
+        with pytest.raises(DeployError, match="interrupted"):
+            recover(site, *HOSTS[:2])
+    site.restarts.clear()
+    run = prepared(site, Recovery, HOSTS[:2], lambda _: False)
+    run.plan()
+    intentions = [one.intention for one in run.targets]
+    assert intentions == ["start the member", "start the member", "no change"]
+    run.execute(allow_outage=False)
+    assert site.restarts == list(HOSTS[:2])
 
 
 def test_a_restore_passes_the_revision_of_a_survivor_and_retires_lost_users(site):

@@ -1,11 +1,13 @@
 """Which release `apply` gives to simulated machines, and where it finds the wheel."""
 
 import shutil
+from pathlib import Path
 
 import pytest
 from attrs import evolve
 
 from kvdb.deploy.apply.releases import MAX_KEPT_WHEELS
+from kvdb.deploy.apply.source import with_login
 from kvdb.deploy.errors import DeployError
 from tests.deploy.conftest import HOSTS
 
@@ -105,3 +107,18 @@ def test_members_that_were_installed_by_hand_get_certificates_and_no_upgrade(bar
     assert [one.details for one in rollout.targets] == [
         ["install new certificates"]
     ] * 3
+
+
+@pytest.mark.parametrize(
+    "login",
+    ["SECRET@git.invalid/k@v1", "a:SECRET@git.invalid/k@v1", "git.invalid/k@v1?SECRET"],
+)
+def test_a_token_is_kept_out_of_the_record(site, login):
+    given, public = f"git+https://{login}", "git+https://git.invalid/k@v1"
+    site.apply(source=given, no_upgrade=True)
+    assert site.admin().record.source == public
+    files = filter(Path.is_file, site.admin_path.parent.rglob("*"))
+    [secret] = [one for one in files if b"SECRET" in one.read_bytes()]
+    assert secret.suffix == ".key" and not secret.stat().st_mode & 0o077
+    assert with_login(public, site.admin_path) == given
+    assert "SECRET" not in with_login("git+https://other.invalid/k", site.admin_path)
