@@ -8,6 +8,8 @@ Rules:
   applies the renewal: so the client knows of the loss before the keys are deleted.
 * Whether a lease is lost is read from the clock, because a blocked event loop delays
   timers.  A lease that has once counted as lost stays lost.
+* A lease that has used up half of its time when it is confirmed is renewed before it is
+  handed out.  An equally slow renewal in the background would come too late.
 * A lease is renewed three times per time to live, so it outlasts a failed member.
 * A renewal that is slow to be confirmed is not given up.  Another one is sent beside
   it, to the next member, and whichever is confirmed counts.
@@ -45,6 +47,9 @@ get the seconds after which another renewal is sent beside an unconfirmed one.
 
 LONGEST_PATIENCE: Final = 3.0
 """The most seconds before another renewal is sent beside an unconfirmed one."""
+
+FIRST_ATTEMPTS: Final = 3
+"""The most requests that create or renew a kept lease before its block begins."""
 
 Renew = Callable[[str, float, float], Coroutine[Any, Any, object]]
 """
@@ -122,8 +127,27 @@ class KeptLease:
             self._is_lost, self._is_reported, self._reason = False, False, ""
         else:
             self.ttl = await self._client.renew_lease(self.id)
+        for _ in range(FIRST_ATTEMPTS - 1):
+            if self._reactor.seconds() - sent <= self.ttl / 2:
+                break
+            # The time may have gone to a hung member, so that the lease is in fact new.
+            # But only a request that is confirmed promptly proves that.
+            sent = self._reactor.seconds()
+            await self._refresh()
         self._extend(sent)
         return self
+
+    async def _refresh(self) -> None:
+        """Renew the lease before its block begins; replace a new one that has ended."""
+        try:
+            await self._client.renew_lease(self.id)
+        except NotFound:
+            if not self._is_own:
+                raise
+            self.id = await self._client.create_lease(self.ttl)
+        except CancelledError:
+            await self.__aexit__(CancelledError)
+            raise
 
     async def __aexit__(self, kind: object = None, *_: object) -> None:
         self.stop_renewing()

@@ -96,7 +96,6 @@ class Lock:
         self._name = name.decode(errors="backslashreplace")
         self._state: _State = "never acquired"
         self._is_used = False
-        self._has_response = False  # from the cluster, during the latest `acquire`
         self._guard: KeyGuard | None = None
 
     def __repr__(self) -> str:
@@ -160,14 +159,15 @@ class Lock:
 
     async def _wait(self, deadline: float | None, timeout: float | None) -> bool:
         """Contend in a task of the client, so that closing the client ends the wait."""
-        self._has_response = False
+        earlier_lease = self.lease.id
         contending = self.lease._tasks.start(self._contend(deadline))
         try:
             is_oldest = await contending.result(
                 timeout, lambda _: self.lease.__aexit__()
             )
         except Overdue:
-            if self._has_response:  # a cluster that is only slow causes no error
+            # A cluster that has created the lease is only slow, which is no error.
+            if self.lease.id != earlier_lease:
                 return False
             raise Unavailable("no response in time", hint=CHECK_MAJORITY) from None
         if is_oldest is None:
@@ -181,7 +181,6 @@ class Lock:
         """
         is_oldest = False
         await self.lease.__aenter__()
-        self._has_response = True
         try:
             self.key = self._prefix + b"%x" % int(self.lease.id, 16)
             try:

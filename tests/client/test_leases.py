@@ -171,3 +171,44 @@ def test_a_fake_cluster_does_not_charge_an_outage_to_a_lease(fail, recover):
     assert cluster.run(client.count("/k")) == 1
     cluster.advance(5)
     assert cluster.run(client.count("/k")) == 0
+
+
+@pytest.mark.parametrize("ttl", [1, 3, 4])
+@pytest.mark.parametrize("kind", ["kept_lease", "lock", "registration", "job"])
+def test_a_hung_member_costs_a_new_lease_no_time(cluster, client, kind, ttl):
+    queue = client.queue("/q", ttl=ttl)
+    cluster.run(queue.put("job"))
+    cluster.members[1].freeze()
+    starts = {
+        "kept_lease": lambda: client.kept_lease(ttl).__aenter__(),
+        "lock": lambda: client.lock("/l", ttl=ttl).__aenter__(),
+        "registration": lambda: client.registration("/r", "", ttl=ttl).start(),
+        "job": lambda: queue.claim(timeout=0),
+    }
+    one = cluster.run(starts[kind]())
+    lease = getattr(one, "lease", None) or getattr(one, "_lease", one)
+    assert lease.seconds_left > ttl / 2
+    cluster.advance(3 * ttl)
+    assert not lease.is_lost
+
+
+def test_a_hung_member_costs_an_existing_lease_no_time(cluster, client):
+    lease = cluster.run(client.create_lease(4))
+    cluster.members[1].freeze()
+    assert cluster.run(client.keep_alive(lease).__aenter__()).seconds_left > 2
+
+
+def test_a_lease_that_ends_before_its_creation_is_confirmed_is_replaced(
+    cluster, client, monkeypatch
+):
+    create, delays = client.create_lease, [10, 0]
+
+    async def create_slowly(ttl):
+        lease = await create(ttl)
+        await deferLater(cluster.reactor, delays.pop(0))
+        return lease
+
+    monkeypatch.setattr(client, "create_lease", create_slowly)
+    lease = cluster.run(client.kept_lease(3).__aenter__())
+    assert list(cluster.store.leases.by_id) == [int(lease.id, 16)]
+    assert not lease.is_lost
