@@ -21,12 +21,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from kvdb.client import model
+from kvdb.client import arguments, model
 from kvdb.client.clock import now
 from kvdb.client.errors import (
     RETRY_STATUSES,
@@ -54,9 +54,17 @@ Seconds without data after which a watch's stream counts as lost.  By then, two 
 member's periodic `progress` events are missing.
 """
 
+POLL_SECONDS: Final = 0.001
+"""
+Seconds that a wait whose timeout has passed still gives the reactor to read a watch's
+socket.  Events that have arrived lie there until somebody waits for them.
+"""
+
 
 class Streams(Protocol):
     """The interface through which a watch opens its streams.  `Calls` implements it."""
+
+    reactor: Any
 
     @property
     def login(self) -> object:
@@ -151,7 +159,7 @@ class Watch:
         self._body: Stream | None = None
         self._receiving: Deferred[None] | None = None
         self._failure: Failure | None = None  # of `_receive`, until a caller gets it
-        self._waiting: dict[Deferred[None], None] = {}
+        self._waiting: dict[Deferred[bool], None] = {}
         self._losses = 0
         self._closed = False
         self._fingerprint = ""  # of the cluster to which `revision` belongs
@@ -194,27 +202,51 @@ class Watch:
             raise StopAsyncIteration
         return self._give()
 
-    async def next_revision(self) -> Sequence[Event]:
-        """Wait for the next revision, and return its events; none if closed."""
-        await self._has_events()
+    async def get(self, timeout: float | None = None) -> Event | None:
+        """
+        Wait for the next event; None if the watch is closed.
+
+        @param timeout: seconds to wait; by default, no limit.  With 0, take only an
+            event that has arrived already.
+        @raise TimeoutError: there was no event in time.
+        """
+        return self._give() if await self._has_events(timeout) else None
+
+    async def next_revision(self, timeout: float | None = None) -> Sequence[Event]:
+        """
+        Wait for the next revision, and return its events; none if the watch is closed.
+
+        @param timeout: seconds to wait, or 0; by default, no limit.
+        @raise TimeoutError: there was no change in time.
+        """
+        await self._has_events(timeout)
         return self._take(whole_revision=True)
 
     def by_revision(self) -> AsyncIterator[Sequence[Event]]:
         """Yield the events grouped by revision, so that a transaction comes whole."""
         return Revisions(self.next_revision)
 
-    async def _has_events(self) -> bool:
+    async def _has_events(self, timeout: float | None = None) -> bool:
         """
         Wait until `_complete` holds the undelivered events of exactly one revision.
         Return False if the watch is closed.
+
+        @raise TimeoutError: `timeout` seconds have passed, and nothing more is there.
         """
+        if timeout is not None and timeout != 0:
+            timeout = arguments.seconds("timeout", timeout)
+        begun = self._clock()
         while not self._closed:
             if self._complete:
                 return True
             if self._messages:
                 self._next()
-            else:
+            elif timeout is None:
                 await self._more()
+            elif not await self._more(
+                max(begun + timeout - self._clock(), POLL_SECONDS)
+            ):
+                raise TimeoutError(f"not done within {timeout:g} s")
         return False
 
     def _take(self, whole_revision: bool) -> Sequence[Event]:
@@ -245,21 +277,31 @@ class Watch:
         if self._body is None and not self._closed:
             await self._more()
 
-    async def _more(self) -> None:
-        """Wait until the watch has received more messages, or has a new stream."""
+    async def _more(self, seconds: float | None = None) -> bool:
+        """
+        Wait until the watch has received more messages, or has a new stream.  Return
+        False if `seconds` pass first.
+        """
         if self._receiving is None and self._failure is None:
             receiving = self._receiving = Deferred.fromCoroutine(self._receive())
             receiving.addBoth(self._received, receiving)
         if self._receiving is not None:
-            waiting: Deferred[None] = Deferred()
+            waiting: Deferred[bool] = Deferred()
             self._waiting[waiting] = None
+            late = None
+            if seconds is not None:
+                late = self._streams.reactor.callLater(seconds, waiting.callback, False)
             try:
-                await waiting
+                if not await waiting:
+                    return False
             finally:
                 del self._waiting[waiting]
+                if late is not None and late.active():
+                    late.cancel()
         failure, self._failure = self._failure, None
         if failure is not None:
             failure.raiseException()
+        return True
 
     def _received(self, failure: Failure | None, receiving: Deferred[None]) -> None:
         if receiving is self._receiving:  # or else `_disconnect` has cancelled it
@@ -269,7 +311,7 @@ class Watch:
     def _wake(self) -> None:
         for one in tuple(self._waiting):
             if one in self._waiting and not one.called:  # another may have ended it
-                one.callback(None)
+                one.callback(True)
 
     async def _receive(self) -> None:
         """Read more messages from the stream, or reconnect if there is no stream."""

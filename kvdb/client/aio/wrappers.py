@@ -108,14 +108,28 @@ class Watch(_Block[watch.Watch], WatchState):
         return self
 
     async def __anext__(self) -> Event:
-        if events := await self._next(whole_revision=False):
-            return events[0]
-        raise StopAsyncIteration
+        event = await self.get()
+        if event is None:
+            raise StopAsyncIteration
+        return event
 
-    async def _next(self, whole_revision: bool) -> Sequence[Event]:
+    async def get(self, timeout: float | None = None) -> Event | None:
+        """
+        Wait for the next event; None if the watch is closed.
+
+        @param timeout: seconds to wait; by default, no limit.  With 0, take only an
+            event that has arrived already.
+        @raise TimeoutError: there was no event in time.
+        """
+        events = await self._next(timeout, whole_revision=False)
+        return events[0] if events else None
+
+    async def _next(
+        self, timeout: float | None, whole_revision: bool
+    ) -> Sequence[Event]:
         # The task may be cancelled after `run` has its result, so the events are taken
         # only once the task runs again.  Another task may have taken them by then.
-        while await self._run(self._start()._has_events()):
+        while await self._run(self._start()._has_events(timeout)):
             if events := self._inner._take(whole_revision):
                 return events
         return []
@@ -124,9 +138,14 @@ class Watch(_Block[watch.Watch], WatchState):
         """Yield the events grouped by revision, so that a transaction comes whole."""
         return watch.Revisions(self.next_revision)
 
-    async def next_revision(self) -> Sequence[Event]:
-        """Wait for the next revision, and return its events; none if closed."""
-        return await self._next(whole_revision=True)
+    async def next_revision(self, timeout: float | None = None) -> Sequence[Event]:
+        """
+        Wait for the next revision, and return its events; none if the watch is closed.
+
+        @param timeout: seconds to wait, or 0; by default, no limit.
+        @raise TimeoutError: there was no change in time.
+        """
+        return await self._next(timeout, whole_revision=True)
 
     async def close(self) -> None:
         """Close the watch; an iteration in progress ends."""

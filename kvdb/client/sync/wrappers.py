@@ -61,16 +61,17 @@ class _Block(Wrapper[B]):
     def within(self, seconds: float) -> Self:
         """
         Limit how long entering a `with` block on this object may wait, and return the
-        object.  After `seconds`, entering raises `TimeoutError`.
+        object.  After `seconds`, entering raises `TimeoutError`.  With 0, entering
+        waits for its own requests, but not for another holder of a lock.
         """
-        self._patience = arguments.seconds("seconds", seconds)
+        self._patience = 0 if seconds == 0 else arguments.seconds("seconds", seconds)
         return self
 
     def __enter__(self) -> Self:
         self._start()
         results: list[bool] = []
         try:
-            self._run(self._enter(results), self._patience)
+            self._run(self._enter(results), self._patience or None)
         except BaseException as error:
             if results:  # it succeeded just as the caller was interrupted
                 self._end(partial(self._undo_enter, error))
@@ -100,18 +101,17 @@ class Watch(_Block[watch.Watch], WatchState):
         """
         Wait for the next event; None if the watch is closed.
 
-        @param timeout: seconds to wait; by default, no limit.
+        @param timeout: seconds to wait; by default, no limit.  With 0, take only an
+            event that has arrived already.
         @raise TimeoutError: there was no event in time.
         """
         events = self._next(timeout, whole_revision=False)
         return events[0] if events else None
 
     def _next(self, timeout: float | None, whole_revision: bool) -> Sequence[Event]:
-        if timeout is not None:
-            timeout = arguments.seconds("timeout", timeout)
         # This thread may be interrupted after the runner has its result, so the events
         # are taken only once this thread runs again.
-        while self._run(self._start()._has_events(), timeout):
+        while self._run(self._start()._has_events(timeout)):
             if events := self._inner._take(whole_revision):
                 return events
         return []
@@ -129,7 +129,7 @@ class Watch(_Block[watch.Watch], WatchState):
         """
         Wait for the next revision, and return its events; none if the watch is closed.
 
-        @param timeout: seconds to wait; by default, no limit.
+        @param timeout: seconds to wait, or 0; by default, no limit.
         @raise TimeoutError: there was no change in time.
         """
         return self._next(timeout, whole_revision=True)
@@ -161,6 +161,10 @@ class Lock(_Block[locks.Lock], LockState):
         super().__init__(inner, runner, reopen)
         self.lease = KeptLease(inner.lease, runner)._part_of(self)
 
+    def __enter__(self) -> Self:
+        self.acquire()
+        return self
+
     def acquire(self, *, timeout: float | None = None) -> bool:
         """
         Wait for the lock, and return whether it was acquired.
@@ -172,12 +176,15 @@ class Lock(_Block[locks.Lock], LockState):
         """
         self._start()
         results: list[bool] = []
+        limit = 0 if self._patience == 0 else timeout
         try:
-            self._run(self._acquire(timeout, results), self._patience)
+            self._run(self._acquire(limit, results), self._patience or None)
         except BaseException as error:
             if any(results):  # it succeeded just as the caller was interrupted
                 self.__exit__(type(error), error, None)
             raise
+        if not results[0] and limit != timeout:
+            raise TimeoutError("not done within 0 s")
         return results[0]
 
     def release(self) -> None:
