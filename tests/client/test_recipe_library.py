@@ -13,6 +13,7 @@ from twisted.internet.task import deferLater
 
 from kvdb.client import LeaseLost, OutcomeUnknown, Unavailable, txn
 from kvdb.client.aio.testing import FakeCluster as AsyncCluster
+from kvdb.client.network.calls import Calls
 from kvdb.client.network.memory_connection import End
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.recipes import mapping
@@ -348,6 +349,40 @@ def test_concurrent_additions_count_once_each(cluster):
     assert sorted(cluster.run(gatherResults(adding))) == list(range(2, 42, 2))
 
 
+@pytest.mark.parametrize("clients", [1, 2, 8])
+def test_no_caller_of_a_busy_counter_starves(cluster, clients):
+    for member in cluster.members.values():
+        member.latency = 0.001
+    pool, totals, overtaken = [cluster.client() for _ in range(clients)], [], []
+
+    async def keep_adding(client):
+        while (before := len(totals)) < 200:
+            totals.append(await client.counter("/n").add())
+            overtaken.append(len(totals) - before)
+
+    cluster.run(
+        gatherResults([spawn(keep_adding(pool[n % clients])) for n in range(8)])
+    )
+    assert sorted(totals) == list(range(1, len(totals) + 1))
+    assert max(overtaken) <= 50
+
+
+def test_additions_that_wait_for_their_turn_share_an_outage(cluster, client):
+    for member in cluster.members.values():
+        member.freeze()
+    begun = cluster.reactor.seconds()
+    for adding in [spawn(client.counter("/n").add()) for _ in range(20)]:
+        with pytest.raises(Unavailable):
+            cluster.run(adding)
+    assert cluster.reactor.seconds() - begun < 12
+
+
+def test_a_cancelled_addition_gives_up_its_turn(cluster, client):
+    adding = [spawn(client.counter("/n").add(amount)) for amount in (1, 10, 100)]
+    adding[1].addErrback(lambda _: None).cancel()
+    assert cluster.run(gatherResults(adding)) == [1, None, 101]
+
+
 def test_a_counter_refuses_another_value(cluster, client):
     put_all(cluster, {"/n": "1_0"})
     with pytest.raises(ValueError, match="/n"):
@@ -376,6 +411,53 @@ def test_a_retry_after_an_unknown_outcome_counts_once(cluster, recipe):
 
 
 # The work queue.
+
+
+def test_a_job_costs_what_the_guide_says(cluster, client, monkeypatch):
+    queue, requests, costs, call = client.queue("/q"), [], [], Calls.call
+    cluster.run(queue.claim(timeout=0))  # this one also checks for abandoned jobs
+
+    def count(self, request, *more, **named):
+        requests.append(request)
+        return call(self, request, *more, **named)
+
+    def measure(work):
+        requests.clear()
+        index = cluster.store.applied_index
+        result = cluster.run(work)
+        costs.append((len(requests), cluster.store.applied_index - index))
+        return result
+
+    monkeypatch.setattr(Calls, "call", count)
+    measure(queue.put("job"))
+    measure(measure(queue.claim()).ack())
+    assert costs == [(3, 1), (3, 2), (2, 2)]
+
+
+def test_a_worker_that_loses_every_job_gets_no_error(cluster, client, monkeypatch):
+    queue, send = client.queue("/q"), client.txn
+    cluster.run(queue.put("job"))
+    cluster.members[1].latency = 0.01
+
+    async def lose(*_):
+        return await send([txn.Compare("/missing", exists=True)], [])
+
+    monkeypatch.setattr(client, "txn", lose)
+    assert cluster.run(queue.claim(timeout=1)) is None
+
+
+def test_a_producer_that_wakes_nobody_returns(cluster, client, monkeypatch):
+    cluster.run(client.put("/q/_queue/idle/" + "0" * 16, ""))
+    cluster.members[1].latency = 1
+    send = client.txn
+
+    async def come_second(compares, then, **more):
+        if isinstance(then[0], txn.Delete):
+            then = [txn.Delete("/missing")]
+        return await send(compares, then, **more)
+
+    monkeypatch.setattr(client, "txn", come_second)
+    assert cluster.run(client.queue("/q").put("job"))
 
 
 def test_jobs_come_in_order_and_other_keys_stay(cluster, client):

@@ -59,6 +59,9 @@ from kvdb.common.api_limits import MAX_TTL
 CANDIDATES: Final = 16
 """How many of the first waiting jobs, or of the idle workers, one request lists."""
 
+WAKE_ATTEMPTS: Final = 16
+"""The most attempts to wake an idle worker that no other client has woken first."""
+
 RECOVERY_SECONDS: Final = 5
 """Seconds between checks for abandoned jobs, and between an idle worker's looks."""
 
@@ -115,7 +118,10 @@ class _Keys:
     async def wake_worker(self) -> None:
         """Wake one idle worker, if there is one and the cluster responds."""
         with suppress(ClientError):
-            while idle := await self.first(self.idle, _LEASE):
+            # Faster producers could take every idle worker from this one forever.
+            for _ in range(WAKE_ATTEMPTS):
+                if not (idle := await self.first(self.idle, _LEASE)):
+                    return
                 done = await self._client.txn([], [Delete(self.pick(idle).key)])
                 if done.results[0]:
                     return
@@ -374,7 +380,7 @@ class WorkQueue:
         self._keys = _Keys(context, arguments.key_of("name", name))
         self._ttl = arguments.number("ttl", ttl, 1, MAX_TTL)
         self._next_check = 0.0
-        self._empty_at = -math.inf  # when a claim last found no waiting job
+        self._missed_at = -math.inf  # when a claim last found no job, or lost them all
         self._is_stopped = False
         self._iterating: set[Task[None]] = set()  # the claims that `stop` ends
 
@@ -434,7 +440,7 @@ class WorkQueue:
         try:
             await task.result(timeout)
         except Overdue:
-            if self._empty_at < begun:
+            if self._missed_at < begun:
                 raise Unavailable("no response in time", hint=CHECK_MAJORITY) from None
         except BaseException:
             for job in claimed:  # it succeeded just as the caller was cancelled
@@ -504,9 +510,10 @@ class WorkQueue:
                 job = await self._take(waiting, lease, idle_key, bool(idle_since))
                 if job is not None:
                     return job
+                self._missed_at = self._context.now()
                 continue
-            self._empty_at = self._context.now()
-            left = deadline - self._empty_at
+            self._missed_at = self._context.now()
+            left = deadline - self._missed_at
             if left <= 0:
                 return None
             if not idle_since:
