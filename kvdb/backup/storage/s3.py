@@ -21,14 +21,17 @@ from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import cache
 from itertools import chain
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import obstore
 from attrs import define
-from obstore.exceptions import BaseError
+from obstore.exceptions import BaseError, PreconditionError
 from obstore.store import S3Store
 
 from kvdb.backup.storage.interface import MissingObject, StorageError, check_whole_size
+
+if TYPE_CHECKING:
+    from obstore import GetResult, ObjectMeta
 
 S3_PART_BYTES: Final = 16 << 20
 """The size of the parts in which a full backup is uploaded."""
@@ -52,6 +55,9 @@ _PARTS_IN_FLIGHT: Final = 2
 _REPEATABLE_BYTES: Final = (_PARTS_IN_FLIGHT + 2) * S3_PART_BYTES
 _READ_BYTES: Final = 256 << 10
 _DELETES_AT_ONCE: Final = 1000
+
+_FAILURES: Final = (BaseError, OSError, ValueError)
+"""The exceptions with which obstore reports a failed request."""
 
 _SECRETS: Final = {
     "AWS_ACCESS_KEY_ID": "access_key_id",
@@ -182,11 +188,64 @@ class S3Storage:
         with self._errors("read", name):
             response = obstore.get(self._store, name)
             check_whole_size(f"{self.url}/{name}", response.meta["size"])
-            return bytes(response.bytes())
+            return b"".join(self._content(name, response))
 
     def stream(self, name: str) -> Iterator[bytes]:
         with self._errors("read", name):
-            yield from obstore.get(self._store, name).stream(_READ_BYTES)
+            piece = bytearray()
+            for data in self._content(name, obstore.get(self._store, name)):
+                piece += data
+                if len(piece) >= _READ_BYTES:
+                    yield bytes(piece)
+                    piece.clear()
+            if piece:
+                yield bytes(piece)
+
+    def _content(self, name: str, response: GetResult) -> Iterator[bytes]:
+        """
+        Yield the content of the object `name`, of which `response` is the download.
+        Whenever a response breaks after it has brought data, request the rest.
+
+        obstore does that too, but only four times, and only in a request's first
+        seconds.  Allowing it more would delay the failure at a dead server.
+        """
+        first, received = response.meta, 0
+        while True:
+            start = received
+            try:
+                # With larger chunks, obstore would drop the unfinished one at a break,
+                # and a slow download would seem to have made no progress.
+                for data in response.stream(min_chunk_size=1):
+                    received += len(data)
+                    yield data
+                return
+            except _FAILURES:
+                # Only a strong ETag shows that the rest belongs to the same object.
+                if received == start or (first["e_tag"] or "W/").startswith("W/"):
+                    raise
+            if received == first["size"]:
+                return
+            response = self._request_rest(name, first, received)
+
+    def _request_rest(self, name: str, first: ObjectMeta, start: int) -> GetResult:
+        """
+        Request the object `name` from the byte `start` on.
+
+        @raise StorageError: it is no longer the object that `first` describes.
+        """
+        with suppress(PreconditionError):
+            response = obstore.get(
+                self._store,
+                name,
+                options={"range": {"offset": start}, "if_match": first["e_tag"]},
+            )
+            # Not every server honors If-Match.
+            found = response.meta
+            if (found["e_tag"], found["size"]) == (first["e_tag"], first["size"]):
+                return response
+        raise StorageError(
+            f"{self.url}/{name} was replaced while it was downloaded: try again"
+        )
 
     def list(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
         with self._errors("read"):
@@ -232,7 +291,7 @@ class S3Storage:
         # The original error is not chained, because it may quote credentials.
         try:
             yield
-        except (BaseError, OSError, ValueError) as error:
+        except _FAILURES as error:
             text = str(error)
             is_missing = isinstance(error, FileNotFoundError)
             if name and is_missing and "NoSuchBucket" not in text:

@@ -1,5 +1,6 @@
 """The storage adapts to the rules of a server, and says why a request has failed."""
 
+import random
 import ssl
 import threading
 from contextlib import contextmanager
@@ -46,9 +47,9 @@ class Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def serving(rule=lambda request: None, certificate=None):
+def serving(rule=lambda request: None, certificate=None, handler=Handler):
     """Yield the server's objects, and a function that opens a storage on it."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         server.rule, server.objects = rule, {}
         server.handle_error = lambda *_: None
         if certificate:
@@ -133,3 +134,103 @@ def test_a_private_ca(tmp_path):
             storage(AWS_CA_BUNDLE=str(bundle))
         storage(AWS_CA_BUNDLE=ca.path).put("a", b"1")
     assert objects == {("/b/a", 0): b"1"}
+
+
+CONTENT = random.Random(1).randbytes(600_000)
+
+DOWNLOADS = {
+    "get": lambda storage: storage.get("a"),
+    "stream": lambda storage: b"".join(storage.stream("a")),
+}
+
+
+class Breaking(BaseHTTPRequestHandler):
+    """
+    Serves one object, and breaks each response.  The server's `rule` returns the ETag,
+    the content, and the number of bytes after which the response breaks.
+    """
+
+    honors_if_match = honors_range = True
+
+    def do_GET(self):
+        self.start = int(self.headers.get("Range", "bytes=0-")[6:].split("-")[0])
+        etag, content, sent = self.server.rule(self)
+        if self.honors_if_match and self.headers.get("If-Match", etag) != etag:
+            self.send_response_only(412)
+            self.end_headers()
+            return
+        start, size = self.start if self.honors_range else 0, len(content)
+        self.send_response_only(206 if start else 200)
+        if start:
+            self.send_header("Content-Range", f"bytes {start}-{size - 1}/{size}")
+        if etag:
+            self.send_header("ETag", etag)
+        self.send_header("Content-Length", str(size - start))
+        self.end_headers()
+        self.wfile.write(content[start : start + sent])
+
+
+class IgnoringIfMatch(Breaking):
+    honors_if_match = False
+
+
+class IgnoringRange(Breaking):
+    honors_range = False
+
+
+@pytest.mark.parametrize("download", DOWNLOADS)
+def test_a_download_is_resumed_while_it_makes_progress(download):
+    # obstore gives up at the fifth break, as it does at a late one.
+    def rule(request):
+        return '"1"', CONTENT, 1000 if request.start < 6000 else len(CONTENT)
+
+    with serving(rule, handler=Breaking) as (_, storage):
+        assert DOWNLOADS[download](storage()) == CONTENT
+
+
+def test_a_download_without_progress_fails():
+    starts = []
+
+    def rule(request):
+        starts.append(request.start)
+        return '"1"', CONTENT, 0 if request.start else 1000
+
+    with (
+        serving(rule, handler=Breaking) as (_, storage),
+        pytest.raises(StorageError, match="cannot be read"),
+    ):
+        storage().get("a")
+    assert starts == [0] + [1000] * 9
+
+
+@pytest.mark.parametrize(
+    ("handler", "etags", "message"),
+    [
+        (Breaking, ('"1"', '"2"'), "was replaced"),
+        (IgnoringIfMatch, ('"1"', '"2"'), "was replaced"),
+        (IgnoringRange, ('"1"', '"2"'), "was replaced"),
+        (Breaking, (None, None), "cannot be read"),
+    ],
+)
+def test_a_download_never_joins_two_objects(handler, etags, message):
+    def rule(request):
+        if request.start:
+            return etags[1], CONTENT[::-1], len(CONTENT)
+        return etags[0], CONTENT, 1000
+
+    with (
+        serving(rule, handler=handler) as (_, storage),
+        pytest.raises(StorageError, match=message),
+    ):
+        DOWNLOADS["stream"](storage())
+
+
+def test_a_server_that_ignores_the_range_repeats_no_bytes():
+    def rule(request):
+        return '"1"', CONTENT, len(CONTENT) if request.start else 1000
+
+    with (
+        serving(rule, handler=IgnoringRange) as (_, storage),
+        pytest.raises(StorageError, match="cannot be read"),
+    ):
+        storage().get("a")
