@@ -9,6 +9,7 @@ Tools for backups, and for the data directories of stopped members.  Begin with
     committed      applies the committed entries of a log to a read-only store
     remains        opens all that can be read of a member, even of a damaged one
     damaged_store  a store with bad blocks, and the entries that can be applied to it
+    whole_log      rebuilds a store from a log that begins at an empty founding
     sources        opens any backup, and etcd's files, for every command that reads them
     restore        creates the members of a new cluster from a backup
     recover        creates a new cluster from the data of one member

@@ -71,7 +71,7 @@ def dump(directory: str, *, show_keys: bool) -> Iterator[Line]:
             with suppress(CorruptLog), locked(directory), read_log(directory) as log:
                 yield from _log_lines(log, show_keys)
             raise
-        for text in remains.damage:
+        for text in (*remains.damage, *remains.notes):
             yield {"what": "damage", "text": text}
         for keys in remains.lost_keys:
             yield {"what": "lost_keys", **range_fields(keys, show_keys)}

@@ -89,6 +89,7 @@ class Survey:
         may be lost.
     @ivar damage: a sentence for each damaged part, and for each loss that follows.
     @ivar lost_keys: the ranges of keys in bad blocks of the store.
+    @ivar notes: a sentence for each reason why damage has cost nothing.
     @ivar instances: the peer URL and instance id of each member whose id it knows.
     """
 
@@ -110,6 +111,7 @@ class Survey:
     damage: tuple[str, ...] = ()
     lost_keys: tuple[KeyRange, ...] = ()
     instances: tuple[tuple[str, int], ...] = ()
+    notes: tuple[str, ...] = ()
 
     @property
     def is_damaged(self) -> bool:
@@ -269,6 +271,7 @@ def _survey(remains: Remains, *, power_was_lost: bool) -> Survey:
         damage=(*remains.damage, *_consequences(remains)),
         lost_keys=tuple(remains.lost_keys),
         instances=tuple(known_instances(log, store)),
+        notes=tuple(remains.notes),
     )
 
 

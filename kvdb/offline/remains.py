@@ -2,11 +2,13 @@
 Opens all that can be read of a stopped member, for `recover`, `dump` and `export`.
 
 A start refuses any damage, because a member that has lost acknowledged data endangers
-its cluster.  A rescue needs only the store::
+its cluster.  A rescue can do with the store alone::
 
     store/CURRENT, store/INSTANCE   are inferred from the other files if they are bad
     the store                       all but the ranges of its bad blocks
     the log                         the entries after the store, up to the first gap
+
+It needs no store at all if an intact log can rebuild one (`kvdb.offline.whole_log`).
 
 Rules: nothing is changed; every loss is described in `Remains.damage` or listed in
 `Remains.lost_keys`; a log is never applied to the store of another data directory.
@@ -25,6 +27,7 @@ from attrs import define, field
 
 from kvdb.common.escaping import escaped
 from kvdb.common.key_range import KeyRange
+from kvdb.node.storage.founding_file import FOUNDING_FILE
 from kvdb.node.storage.replica import check_owner, continues, may_be_ahead
 from kvdb.offline.committed import READ_BYTES, commands_of, committed_index
 from kvdb.offline.damaged_store import DamagedOverlay, last_applicable
@@ -36,10 +39,10 @@ from kvdb.offline.directory import (
     read_log,
 )
 from kvdb.offline.files import ReadOnlyFileSystem, is_directory
+from kvdb.offline.whole_log import catch_up, founding_store
 from kvdb.raft.messages import NO_NODE, Entry
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
-from kvdb.store.engine.base import EngineError
-from kvdb.store.engine.rescue_reader import RescueReader
+from kvdb.store.engine.rescue_reader import RescueReader, StoreUnreadable
 from kvdb.store.engine.rocks import current_engine
 from kvdb.store.pair_kinds import RECORDS, PairKind
 from kvdb.store.store import Store
@@ -59,6 +62,18 @@ _PARTS_REMEDY: Final = (
 )
 
 
+class _NoStore(UnusableDirectory):
+    """
+    The store of a data directory is missing or empty.
+
+    @ivar what: says which of the two, without the advice in the error message.
+    """
+
+    def __init__(self, what: str, message: str) -> None:
+        super().__init__(message)
+        self.what = what
+
+
 @define(slots=True, eq=False)
 class Remains:
     """
@@ -66,6 +81,7 @@ class Remains:
 
     @ivar identity: the log's, or else what the store shows of it.
     @ivar damage: a sentence for each damaged part and each loss, which names no key.
+    @ivar notes: a sentence for each reason why damage has cost nothing.
     @ivar last: the last entry that is in the store or can be applied to it.
     @ivar lacks_log: whether the store has entries that are missing in the log, although
         no snapshot was installed.
@@ -84,6 +100,7 @@ class Remains:
     lost_keys: Sequence[KeyRange]
     log: WriteAheadLog = field(init=False)
     identity: WalIdentity = field(init=False)
+    notes: list[str] = field(factory=list)
     last: int = 0
     lacks_log: bool = False
     has_lost_entries: bool = False
@@ -130,47 +147,99 @@ def has_store(directory: str) -> bool:
     return is_directory(f"{directory}/store") and bool(_engine_names(directory))
 
 
+def has_remains(path: str) -> bool:
+    """Whether `path` is a member's data directory from which keys may be rescued."""
+    if os.path.isfile(f"{path}/log/{FOUNDING_FILE}"):
+        return True
+    return os.path.isdir(f"{path}/store") and has_store(path)
+
+
 @contextmanager
 def read_remains(directory: str) -> Iterator[Remains]:
     """
     Lock the data directory of a stopped member, and open what can be read of it.
 
     @raise DirectoryInUse: the member is running.
-    @raise EngineError: no key of the store can be read.
+    @raise EngineError: no key of the store can be read, or rebuilt from the log.
     @raise PartsDiffer: the store belongs to another log.
-    @raise UnusableDirectory: the directory has no store.
+    @raise UnusableDirectory: the directory has no store, and the log cannot rebuild it.
     """
     with ExitStack() as stack:
         lock = stack.enter_context(
             locked(directory, needs_log=not has_store(directory))
         )
-        damage: list[str] = []
-        path = _engine_path(directory, damage)
-        scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix="kvdb-"))
-        reader = stack.enter_context(closing(RescueReader(path, scratch)))
-        if reader.guessed_manifest:
-            damage.append(f"{path}/CURRENT is bad: {reader.guessed_manifest} is used")
-        engine = DamagedOverlay.over(reader)
-        if engine.lost_keys() == [KeyRange(b"", None)]:
-            raise reader.refusal()
-        store = open_store(engine, path)
-        found = Remains(lock, store, damage, engine.lost_kinds(), engine.lost_keys())
-        if reader.lost:
-            damage.append(_describe_blocks(path, found))
-        _open_log(stack, directory, found)
-        if STATE_KEY in engine.unknown:
-            found.last, found.has_lost_entries = store.applied_index, True
-            damage.append(
-                "the store's revision and its position in the log are lost, so no entry"
-                f" is applied: writes after revision {store.revision}, that of its"
-                " newest readable key, may be lost"
-            )
-        else:
-            _check_parts(directory, found)
-            _find_last(found, reader)
+        try:
+            found = _read_store_and_log(stack, lock)
+        except (StoreUnreadable, _NoStore) as error:
+            if (rebuilt := _rebuild(stack, lock, error.what)) is None:
+                raise
+            found = rebuilt
         if found.last_account_change <= found.last:
             found.last_account_change = 0
         yield found
+
+
+def _read_store_and_log(stack: ExitStack, lock: LockedDirectory) -> Remains:
+    """Open the store, if any key of it can be read, and the log that continues it."""
+    directory = lock.directory
+    damage: list[str] = []
+    path = _engine_path(directory, damage)
+    scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix="kvdb-"))
+    reader = stack.enter_context(closing(RescueReader(path, scratch)))
+    if reader.guessed_manifest:
+        damage.append(f"{path}/CURRENT is bad: {reader.guessed_manifest} is used")
+    engine = DamagedOverlay.over(reader)
+    if engine.lost_keys() == [KeyRange(b"", None)]:
+        raise reader.refusal()
+    store = open_store(engine, path)
+    if reader.lost:
+        rebuilt = _rebuild(stack, lock, f"{path} has bad blocks", store)
+        if rebuilt is not None:
+            return rebuilt
+    found = Remains(lock, store, damage, engine.lost_kinds(), engine.lost_keys())
+    if reader.lost:
+        damage.append(_describe_blocks(path, found))
+    _open_log(stack, directory, found)
+    if STATE_KEY in engine.unknown:
+        found.last, found.has_lost_entries = store.applied_index, True
+        damage.append(
+            "the store's revision and its position in the log are lost, so no entry"
+            f" is applied: writes after revision {store.revision}, that of its"
+            " newest readable key, may be lost"
+        )
+    else:
+        _check_parts(directory, found)
+        _find_last(found, reader)
+    return found
+
+
+def _rebuild(
+    stack: ExitStack, lock: LockedDirectory, what: str, damaged: Store | None = None
+) -> Remains | None:
+    """
+    Replace a damaged store by the cluster's initial one, to which the whole log can be
+    applied.  Return None if the log does not allow that.
+
+    @param what: describes the damage.
+    @param damaged: the damaged store, if a part of it can be read.
+    @raise PartsDiffer: the damaged store belongs to another log.
+    """
+    try:
+        log = stack.enter_context(read_log(lock.directory))
+    except (CorruptLog, CannotRead, FileNotFoundError, ValueError):
+        return None
+    store = founding_store(log)
+    if store is None or (damaged is not None and not catch_up(log, store, damaged)):
+        return None
+    assert log.identity is not None, "a founder has an identity"
+    found = Remains(lock, store, [what], (), (), last=log.last_index())
+    found.log, found.identity = log, log.identity
+    found.notes.append(
+        "the log reaches back to the cluster's founding, so the store is rebuilt from"
+        " it"
+    )
+    _check_parts(lock.directory, found)
+    return found
 
 
 def _engine_names(directory: str) -> list[str]:
@@ -181,18 +250,19 @@ def _engine_path(directory: str, damage: list[str]) -> str:
     """Return the path of the engine in use, even if `CURRENT` does not name it."""
     store = f"{directory}/store"
     if not has_store(directory):
-        raise UnusableDirectory(
-            f"{store} has no engine: this member has no keys yet, or its store is lost"
+        raise _NoStore(
+            f"the store in {store} is missing",
+            f"{store} has no engine: this member has no keys yet, or its store is lost",
         )
     name, names = current_engine(ReadOnlyFileSystem(), store), _engine_names(directory)
     if name in names:
         return f"{store}/{name}"
     if len(names) > 1:
         # One of them may be a snapshot that was received only in part.
-        raise EngineError(
-            f"{store}/CURRENT names none of {', '.join(names)}: in a copy of the"
-            " directory, write the name of one into it, and check that with kvdbctl"
-            " fsck"
+        raise StoreUnreadable(
+            f"{store}/CURRENT names none of {', '.join(names)}",
+            ": in a copy of the directory, write the name of one into it, and check"
+            " that with kvdbctl fsck",
         )
     damage.append(f"{store}/CURRENT is bad: {names[0]}, the only engine, is used")
     return f"{store}/{names[0]}"
@@ -226,8 +296,9 @@ def _open_log(stack: ExitStack, directory: str, found: Remains) -> None:
             found.log, found.identity = log, log.identity
             return
     if not store.applied_index:
-        raise UnusableDirectory(
-            f"entries are missing: the store is empty, and {why}; restore a backup"
+        raise _NoStore(
+            f"the store in {directory}/store is empty",
+            f"entries are missing: the store is empty, and {why}; restore a backup",
         )
     found.damage.append(why)
     found.log = SalvagedLog.read(
@@ -305,5 +376,5 @@ def _find_last(found: Remains, reader: RescueReader) -> None:
     elif has_lost_end:
         found.damage.append(f"if the log had entries after {newest}, they are lost")
     elif isinstance(log, SalvagedLog):
-        found.damage.append("no entry is lost by this damage")
+        found.notes.append("no entry is lost by the damage to the log")
     found.has_lost_entries = found.last < newest or has_lost_end or found.lacks_log

@@ -21,6 +21,7 @@ from twisted.internet.defer import (
 )
 from twisted.logger import Logger
 
+from kvdb.node.storage.founding_file import FoundingFile
 from kvdb.node.storage.replica import Replica, open_replica
 from kvdb.raft.messages import NO_NODE
 from kvdb.server.config.own_id import listed_id, why_no_id
@@ -309,6 +310,9 @@ class StoreService(Service):
         if is_empty and is_initial:
             members = [Member(node, cluster[node]) for node in sorted(cluster)]
             store.bootstrap(identity.cluster_id, members)
+        # This is also true if a crash has interrupted the first start at this point.
+        if is_initial and log_.last_index() == 0 and store.has_no_data(0):
+            FoundingFile(self._host.filesystem, log_.directory, identity).write(store)
         try:
             self.replica = open_replica(log_, store)
         except PartsDiffer:

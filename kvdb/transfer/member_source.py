@@ -53,6 +53,7 @@ def member_source(
             raise Refused(f"{what}: {error.strerror or error}") from error
         found = survivor.survey
         notes = [f"WARNING: {text}" for text in found.own_losses()]
+        notes += found.notes
         if found.uncertain:
             notes.append(
                 f"{found.uncertain} entries that may not be committed are included"

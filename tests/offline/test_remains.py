@@ -12,13 +12,14 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from attrs import frozen
+from attrs import evolve, frozen
 from twisted.internet.task import Clock
 
-from kvdb.offline.directory import UnusableDirectory, read_store, real_disk
+from kvdb.offline.directory import UnusableDirectory, read_store, real_disk, result_of
 from kvdb.offline.dump import dump
 from kvdb.offline.fsck import fsck
 from kvdb.offline.recover import Survey, opened, recover
+from kvdb.offline.remains import has_remains
 from kvdb.raft.messages import Entry
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.codecs.record_codec import decode_record
@@ -30,7 +31,7 @@ from kvdb.store.engine.rocks import RocksEngine, RocksEngines
 from kvdb.store.pair_kinds import RECORDS
 from kvdb.store.store import Store
 from kvdb.transfer.member_source import member_source
-from kvdb.wal.instance import InstanceFile
+from kvdb.wal.instance import InstanceFile, PartsDiffer
 from kvdb.wal.log import WriteAheadLog
 from tests.offline.member import CLUSTER_ID, MEMBERS, fingerprint, make_member, nothing
 from tests.offline.recovering import BOOT, URL
@@ -71,6 +72,12 @@ def member_of(path: Path, commands: Sequence[Command], *flushes: int) -> Path:
             store.engine.flush()
     store.close()
     return path
+
+
+def without_founding(member: Path) -> Path:
+    """Make `member` one whose log cannot rebuild the store, as after a restore."""
+    (member / "log/FOUNDING").unlink()
+    return member
 
 
 def flip(member: Path, pattern: str, text: bytes) -> None:
@@ -128,7 +135,10 @@ def test_damage_in_applied_entries_loses_nothing(tmp_path: Path) -> None:
     made = rescue(member)
     assert len(made.keys) == 100
     assert made.survey.is_damaged
-    assert "no entry is lost" in made.warnings
+    assert "no entry is lost" not in made.warnings
+    said = run("recover", "--data-dir", member, "--dry-run").stderr
+    assert ": no entry is lost" in said
+    assert "WARNING: no entry is lost" not in said
     lines = list(dump(str(member), show_keys=False))
     assert lines[0]["what"] == "damage"
     assert lines[-1]["count"] == 100
@@ -190,7 +200,7 @@ def test_a_refused_start_leaves_the_store_to_be_rescued(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_bad_block_revives_no_older_record(tmp_path: Path) -> None:
     commands = [*puts(200), *puts(200, 1), Delete(b"/051")]
-    member = member_of(tmp_path / "m", commands, 200, 401)
+    member = without_founding(member_of(tmp_path / "m", commands, 200, 401))
     flip_value(member, 50, 1)
     flip_value(member, 130, 1)
     with pytest.raises(EngineError, match=r"all keys after '/0.*--skip-damaged"):
@@ -216,7 +226,7 @@ def test_a_bad_block_revives_no_older_record(tmp_path: Path) -> None:
 def test_a_store_without_a_readable_key_is_refused(
     tmp_path: Path, flushes: tuple[int, ...]
 ) -> None:
-    member = member_of(tmp_path / "m", puts(200), *flushes)
+    member = without_founding(member_of(tmp_path / "m", puts(200), *flushes))
     max(member.glob("store/*/*.sst")).write_bytes(b"")
     with pytest.raises(EngineError, match=r"\.sst.*its keys cannot be rescued"):
         rescue(member, skip=True, unsecured=True)
@@ -247,6 +257,7 @@ def test_the_log_ends_at_an_entry_that_needs_a_lost_key(tmp_path: Path) -> None:
     absent = Condition(ConditionKind.ABSENT)
     tail = [Put(b"/050", b"blind"), Put(b"/new", b""), Put(b"/050", b"", absent)]
     member = member_of(tmp_path / "m", [*puts(200), *tail, Put(b"/newer", b"")], 200)
+    without_founding(member)
     flip_value(member, 50)
     made = rescue(member, skip=True)
     assert b"/new" in made.keys
@@ -270,11 +281,146 @@ def test_a_damaged_log_leaves_no_secured_cluster_open(
 
 
 def test_lost_users_leave_no_secured_cluster_open(tmp_path: Path) -> None:
-    member = member_of(tmp_path / "m", [*SECURING, *puts(200)], 203)
+    member = without_founding(member_of(tmp_path / "m", [*SECURING, *puts(200)], 203))
     flip_value(member, 199)  # the block of the last key also has the accounts
     with pytest.raises(UnusableDirectory, match="add --without-accounts"):
         rescue(member, skip=True)
     assert len(rescue(member, skip=True, unsecured=True).keys) > 180
+
+
+# A log that reaches back to the founding.
+
+
+def lose_store(member: Path) -> None:
+    shutil.rmtree(member / "store")
+
+
+def break_manifest(member: Path) -> None:
+    flip(member, "store/*/MANIFEST-*", b"leveldb.BytewiseComparator")
+
+
+def break_block(member: Path) -> None:
+    flip_value(member, 50)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("damage", [lose_store, break_manifest, break_block])
+def test_a_whole_log_rebuilds_the_store(
+    tmp_path: Path, damage: Callable[[Path], None]
+) -> None:
+    commands = [*SECURING, *puts(100), Delete(b"/007")]
+    member = member_of(tmp_path / "m", commands, 90)
+    damage(member)
+    made = rescue(member)
+    assert made.keys == states_of(commands)[-1]
+    assert made.is_secured
+    assert made.survey.is_damaged
+    assert "rebuilt" in made.survey.notes[0]
+    assert status(run("dump", member)) == 0
+    assert has_remains(str(member))
+    with member_source(str(member), None, None) as source:
+        assert {one.key for one in source.keys(b"")} == set(made.keys)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_truncated_manifest_gives_an_earlier_store(
+    tmp_path: Path, is_compacted: bool
+) -> None:
+    member = without_founding(member_of(tmp_path / "m", puts(100), 100))
+    if is_compacted:
+        compact_log(member)
+    [path] = member.glob("store/*/MANIFEST-*")
+    data = path.read_bytes()
+    # The record of each table has the name of its checksum function.
+    path.write_bytes(data[: data.rindex(b"Unknown")])
+    made = rescue(member)
+    assert made.survey.applied == 1
+    assert len(made.keys) == (0 if is_compacted else 100)
+    assert ("the entries 2 to 101 are lost" in made.warnings) == is_compacted
+
+
+def compact_log(member: Path) -> None:
+    with closing(open_log(member)) as log:
+        log.compact(90)
+        result_of(log.sync())
+
+
+def begin_install(member: Path) -> None:
+    with closing(open_log(member)) as log:
+        log.begin_install()
+
+
+def install_snapshot(member: Path) -> None:
+    with closing(open_log(member)) as log:
+        log.reset(101, 1, log.hard_state)
+        result_of(log.sync())
+
+
+def join_another_cluster(member: Path) -> None:
+    with closing(open_log(member)) as log:
+        assert log.identity is not None
+        log.set_identity(evolve(log.identity, cluster_id=CLUSTER_ID + 2))
+
+
+def break_founding(member: Path) -> None:
+    flip(member, "log/FOUNDING", b"127.0.0.1".hex().encode())
+
+
+def open_log(member: Path) -> WriteAheadLog:
+    return WriteAheadLog.open(real_disk().filesystem, f"{member}/log", Clock())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "change",
+    [
+        without_founding,
+        break_founding,
+        compact_log,
+        begin_install,
+        install_snapshot,
+        join_another_cluster,
+    ],
+)
+def test_a_log_is_not_replayed_without_proof_that_it_is_whole(
+    tmp_path: Path, change: Callable[[Path], object]
+) -> None:
+    member = member_of(tmp_path / "m", puts(100), 100)
+    change(member)
+    break_manifest(member)
+    with pytest.raises(EngineError, match="its keys cannot be rescued"):
+        rescue(member, skip=True)
+
+
+def test_the_log_of_a_recovered_cluster_is_not_replayed(tmp_path: Path) -> None:
+    old, new = member_of(tmp_path / "m", puts(10), 10), tmp_path / "new"
+    with opened(str(old), BOOT) as found:
+        recover(real_disk(), found, str(new), 1, URL, nothing)
+    shutil.copy(old / "log/FOUNDING", new / "log")
+    break_manifest(new)
+    with pytest.raises(EngineError, match="its keys cannot be rescued"):
+        rescue(new, skip=True)
+
+
+def test_a_log_does_not_replace_the_store_of_another(tmp_path: Path) -> None:
+    member = member_of(tmp_path / "m", puts(10), 10)
+    InstanceFile(real_disk().filesystem, f"{member}/store").write(0x7777)
+    break_manifest(member)
+    with pytest.raises(PartsDiffer):
+        rescue(member)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [50, 199])  # the last block has the store's index
+def test_an_older_log_does_not_replace_a_newer_store(
+    tmp_path: Path, number: int
+) -> None:
+    member = member_of(tmp_path / "m", puts(200), 200)
+    shutil.rmtree(member / "log")
+    (member_of(tmp_path / "older", puts(20)) / "log").rename(member / "log")
+    flip_value(member, number)
+    assert len(rescue(member, skip=True, unsecured=True).keys) > 170
 
 
 # Each kind of file, with each kind of damage.
@@ -360,8 +506,9 @@ def outcome_of(member: Path, states: Sequence[Keys]) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1])
 @pytest.mark.parametrize("stop", ["clean", "crash"])
+@pytest.mark.parametrize("is_whole_log", [True, False])
 def test_any_damage_gives_a_real_state_or_a_refusal(
-    tmp_path: Path, stop: str, seed: int
+    tmp_path: Path, stop: str, seed: int, is_whole_log: bool
 ) -> None:
     """Run it with `-s` to see how often all keys come back."""
     rng = random.Random(f"{stop} {seed}")
@@ -371,6 +518,8 @@ def test_any_damage_gives_a_real_state_or_a_refusal(
     flushed = len(commands) if stop == "clean" else 180
     original = member_of(tmp_path / "original", commands, 100, flushed)
     (original / "log" / "reserve").unlink()
+    if not is_whole_log:
+        without_founding(original)
     outcomes: Counter[str] = Counter()
     for pattern in FILES:
         for name, damage in DAMAGES.items():
@@ -390,8 +539,10 @@ def test_any_damage_gives_a_real_state_or_a_refusal(
                     assert status(run("dump", member)) != 0, (path, name)
                 if not is_large and "MANIFEST" not in pattern:
                     assert outcome == "all keys", (path, name)
+                if is_whole_log and pattern.startswith("store/"):
+                    assert outcome == "all keys", (path, name)
                 if stop == "clean" and pattern == "log/log-*":
                     assert outcome == "all keys", (path, name)
                 shutil.rmtree(member)
-    print(f"\n{stop} stop: {dict(outcomes)}")
-    assert outcomes["all keys"] > outcomes.total() / 2
+    print(f"\n{stop} stop, whole log {is_whole_log}: {dict(outcomes)}")
+    assert outcomes["all keys"] >= outcomes.total() * (0.9 if is_whole_log else 0.51)

@@ -14,8 +14,10 @@ from twisted.internet.task import Clock
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
 from kvdb.node.settings import NodeSettings
-from kvdb.offline.directory import result_of
+from kvdb.offline.directory import UnusableDirectory, real_disk, result_of
 from kvdb.offline.files import real_filesystem
+from kvdb.offline.recover import opened
+from kvdb.offline.restore import NewCluster, restore
 from kvdb.raft.messages import HardState
 from kvdb.server.config.settings import Settings
 from kvdb.server.preflight import StartupError
@@ -24,6 +26,7 @@ from kvdb.store.commands import Put
 from kvdb.store.engine.rocks import RocksEngines
 from kvdb.wal.filesystem import FileSystem
 from kvdb.wal.instance import PartsDiffer
+from tests.offline.member import backup_bytes, nothing
 from tests.support.entries import entry
 
 ONE = {1: "http://127.0.0.1:1"}
@@ -283,3 +286,30 @@ def test_only_a_log_that_was_cut_short_is_a_warning(
     for event in found:
         is_warning = event["log_level"] is LogLevel.warn
         assert ("may be gone" in formatEvent(event)) == is_warning
+
+
+@pytest.mark.parametrize("cluster", [ONE, THREE])
+def test_a_founder_can_be_rescued_from_its_log(
+    tmp_path: Path, cluster: dict[int, str]
+) -> None:
+    member = Member(tmp_path / "data", cluster=cluster)
+    _, revision = member.start(write=3)
+    shutil.rmtree(member.data / "store")
+    with opened(str(member.data), "boot") as found:
+        assert found.survey.revision == revision
+        assert found.survey.voters == tuple(cluster.values())
+
+
+def test_a_restored_member_does_not_pass_for_a_founder(tmp_path: Path) -> None:
+    member, backup = Member(tmp_path / "data"), tmp_path / "backup"
+    backup.write_bytes(backup_bytes([Put(b"/restored", b"")]))
+    restore(
+        real_disk(), str(backup), str(member.data), 1, NewCluster(members=ONE), nothing
+    )
+    member.start(write=3)
+    shutil.rmtree(member.data / "store")
+    with (
+        pytest.raises(UnusableDirectory, match="its store is lost"),
+        opened(str(member.data), "boot"),
+    ):
+        pass

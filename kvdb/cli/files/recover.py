@@ -178,6 +178,8 @@ def _tell(directory: str, found: Survey) -> None:
         note(f"the newest write in its log was proposed at {utc(found.newest_ms)}")
     for text in found.warnings():
         note(f"WARNING: {text}")
+    for text in found.notes:
+        note(text)
 
 
 def _confirmed(target: str) -> bool:

@@ -96,13 +96,13 @@ def export_keys(
             )
             if backup is not None:
                 # Imported here, because it loads RocksDB.
-                from kvdb.offline.remains import has_store
+                from kvdb.offline.remains import has_remains
                 from kvdb.transfer.backup_source import backup_source
                 from kvdb.transfer.member_source import member_source
 
                 source = stored = cleanup.enter_context(
                     member_source(backup, revision, time_ms)
-                    if os.path.isdir(f"{backup}/store") and has_store(backup)
+                    if has_remains(backup)
                     else backup_source(
                         backup,
                         revision,

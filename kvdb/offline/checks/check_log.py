@@ -15,6 +15,7 @@ from attrs import define, field
 
 from kvdb.backup.member_notes import BACKED_UP_FILE, RESTORED_FROM_FILE
 from kvdb.common.lost_members import LOST_MEMBERS_FILE
+from kvdb.node.storage.founding_file import FOUNDING_FILE
 from kvdb.offline.checks.findings import LATER, START, Findings
 from kvdb.offline.files import ReadOnlyFileSystem
 from kvdb.raft.confchange import as_v2, decode_conf_change
@@ -46,6 +47,7 @@ _OTHER_FILES: Final = frozenset(
         MARK,
         MOVES,
         FORMER_URLS,
+        FOUNDING_FILE,
         RESTORED_FROM_FILE,
         BACKED_UP_FILE,
         LOST_MEMBERS_FILE,

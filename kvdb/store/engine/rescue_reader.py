@@ -39,6 +39,18 @@ which are parsed before their checksum is verified, wrongly names the manifest.
 """
 
 
+class StoreUnreadable(EngineError):
+    """
+    Damage keeps a rescue from reading any key of a store.
+
+    @ivar what: the part of the error message that describes the damage.
+    """
+
+    def __init__(self, what: str, advice: str) -> None:
+        super().__init__(what + advice)
+        self.what = what
+
+
 @define(slots=True, eq=False)
 class RescueReader(RocksReader):
     """
@@ -100,9 +112,10 @@ class RescueReader(RocksReader):
         text = str(error).replace(self.scratch, self.path)
         if "Permission denied" in text or not _DAMAGE.search(text):
             return RocksReader._error(self, error)
-        return EngineError(
-            f"the store in {self.path} cannot be read ({text}), so its keys cannot be"
-            " rescued: use another member's directory, or restore a backup"
+        return StoreUnreadable(
+            f"the store in {self.path} cannot be read ({text})",
+            ", so its keys cannot be rescued: use another member's directory, or"
+            " restore a backup",
         )
 
     def _find_lost(self) -> Iterator[KeyRange]:
