@@ -157,7 +157,7 @@ MODULES: Final = {
     "kvdb.node.no_leader_log": "kvdb.node.health.no_leader_log",
     "kvdb.node.peer_starts": "kvdb.node.members.peer_starts",
     "kvdb.node.proposals": "kvdb.node.writes.proposals",
-    "kvdb.node.replica": "kvdb.node.storage.replica",
+    "kvdb.node.replica": "kvdb.node.storage.log_and_store",
     "kvdb.node.reports": "kvdb.node.health.reports",
     "kvdb.node.snapshots": "kvdb.node.storage.snapshots",
     "kvdb.node.working_time": "kvdb.node.leases.working_time",
@@ -365,6 +365,10 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "kvdb.bolt.pages": {
         "free_list_page": "kvdb.former_adapters.bolt_pages:free_list_page"
+    },
+    "kvdb.node.replica": {
+        "Replica": "kvdb.node.storage.log_and_store:LogAndStore",
+        "open_replica": "kvdb.node.storage.log_and_store:open_log_and_store",
     },
     "kvdb.node.storage.compaction": {"GARBAGE": "kvdb.node.storage.garbage:GARBAGE"},
     "kvdb.node.pump": {

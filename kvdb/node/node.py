@@ -70,7 +70,7 @@ from kvdb.node.settings import NodeSettings
 from kvdb.node.status import alarms, node_status
 from kvdb.node.storage.compaction import Compaction
 from kvdb.node.storage.history_space import HistorySpace
-from kvdb.node.storage.replica import Replica
+from kvdb.node.storage.log_and_store import LogAndStore
 from kvdb.node.storage.snapshots import Incoming, Snapshots
 from kvdb.node.timestamps import time_ms_of
 from kvdb.node.watches import Watches
@@ -85,6 +85,7 @@ from kvdb.store.releases import HISTORIES_VERSION, LOG_FORMATS
 from kvdb.store.store import Settled, Store
 from kvdb.telemetry.limits import Limit
 from kvdb.telemetry.pools import PoolUse
+from kvdb.wal.log import WriteAheadLog
 from kvdb.wal.moves import Move
 
 log = Logger(namespace="kvdb.node")
@@ -168,12 +169,13 @@ class Node(PumpObserver):
     clock: IReactorTime
     random: random.Random
     identity: MemberIdentity
-    replica: Replica
+    data: LogAndStore
     settings: NodeSettings
     stop: Callable[[str, int], None]
     time_of_day: Callable[[], float]
     network: NodeNetwork = field(init=False)
     store: Store = field(init=False)
+    log: WriteAheadLog = field(init=False)
     pump: Pump = field(init=False)
     capabilities: Capabilities = field(init=False)
     membership: Membership = field(init=False)
@@ -226,10 +228,11 @@ class Node(PumpObserver):
         callbacks it calls.
         """
         self.network = network
-        self.store = store = self.replica.store
+        self.store = store = self.data.store
+        self.log = self.data.log
         self.capabilities = Capabilities(self.identity.node_id, store, network.versions)
         self.admission = Admission(
-            self.identity, store, PeerStarts(self.replica.log, self.fail)
+            self.identity, store, PeerStarts(self.log, self.fail)
         )
         self._lost_members = LostMembers(self.clock, self.read_lost)
         self.clocks = Clocks(
@@ -245,7 +248,7 @@ class Node(PumpObserver):
             random=self.random,
             node_id=self.identity.node_id,
             session=self.random.getrandbits(64),
-            replica=self.replica,
+            data=self.data,
             settings=self.settings,
             outbox=Outbox(self.clock, network),
             stop=self.stop,
@@ -437,8 +440,8 @@ class Node(PumpObserver):
         self.pump.fail(failure)
 
     def _removed(self, why: str = "") -> None:
-        assert self.replica.log.identity is not None, "a log without identity"
-        if self.replica.log.identity.removed:
+        assert self.log.identity is not None, "a log without identity"
+        if self.log.identity.removed:
             return  # already reported
         self._update_log_identity(removed=True)
         why = why or f"member {self.identity.node_id} was removed from the cluster"
@@ -456,10 +459,10 @@ class Node(PumpObserver):
         and cluster the log belongs to, and whether the member was removed or its data
         has diverged.
         """
-        identity = self.replica.log.identity
+        identity = self.log.identity
         assert identity is not None, "a node on a log without identity"
         try:
-            self.replica.log.set_identity(evolve(identity, **changes))
+            self.log.set_identity(evolve(identity, **changes))
         except Exception:
             # Called by connections, which cannot handle the error.
             self.pump.fail(Failure())
@@ -521,7 +524,7 @@ class Node(PumpObserver):
     def begin_stale_read(self) -> None:
         if self.health.ruled_out:
             self.health.require(Ability.STALE_READ)
-        if self.store.applied_index > self.replica.log.hard_state.commit:
+        if self.store.applied_index > self.log.hard_state.commit:
             # Otherwise a restart without a leader could show an older state than this.
             self.pump.write_commit_index()
 
@@ -827,7 +830,7 @@ class Node(PumpObserver):
         runs a release that reads format 2.  Until then this member can still be
         downgraded.
         """
-        identity = self.replica.log.identity
+        identity = self.log.identity
         if identity is None or not identity.is_format_1 or self.is_full():
             return
         if self.pump.running and self.store.known_version >= LOG_FORMATS[2]:

@@ -54,9 +54,9 @@ from kvdb.node.raft_logger import NodeRaftLogger
 from kvdb.node.reads import Reads
 from kvdb.node.settings import NodeSettings
 from kvdb.node.storage.applier import Applier
+from kvdb.node.storage.log_and_store import LogAndStore
 from kvdb.node.storage.log_bound import LogBound
 from kvdb.node.storage.log_writer import LogWriter
-from kvdb.node.storage.replica import Replica
 from kvdb.node.timestamps import time_ms_of
 from kvdb.node.writes.batching import Batching
 from kvdb.node.writes.forwarded_proposals import ForwardedProposals
@@ -183,7 +183,7 @@ class Pump:
     random: random.Random
     node_id: int
     session: int
-    replica: Replica
+    data: LogAndStore
     settings: NodeSettings
     outbox: Outbox
     stop: Callable[[str, int], None]
@@ -221,7 +221,7 @@ class Pump:
     _ticking: LoopingCall | None = None
 
     def __attrs_post_init__(self) -> None:
-        self.store, self.log = self.replica.store, self.replica.log
+        self.store, self.log = self.data.store, self.data.log
         timeout = self.settings.request_timeout
         self.proposals = Proposals(
             self.session,
@@ -232,9 +232,9 @@ class Pump:
         self.forwarded = ForwardedProposals(timeout)
         self.reads = Reads(self.session, timeout)
         self.batching = Batching(self.clock, self.wake)
-        self.disk = DiskHealth(self.replica, self.settings)
+        self.disk = DiskHealth(self.data, self.settings)
         warnings = RateLimitedLog(self.clock, log)
-        self.log_bound = LogBound(self.replica, self.settings, self.disk)
+        self.log_bound = LogBound(self.data, self.settings, self.disk)
         self.gate = WriteGate(
             self.store, self.disk, self.log_bound, warnings, self.full_voters
         )
@@ -267,7 +267,7 @@ class Pump:
             gate=self.gate,
             check_capability=self.check,
         )
-        self.raw_node = RawNode(self._config(), self.replica)
+        self.raw_node = RawNode(self._config(), self.data)
         self.election_timer = ElectionTimer(self.settings.election_ticks, self.term)
         self._overdue_reads = OverdueReads(self.clock, self.raw_node, self.wake)
 

@@ -18,7 +18,7 @@ from typing import Final
 from attrs import define, field
 from sortedcontainers import SortedDict
 
-from kvdb.node.storage.replica import Replica, continues
+from kvdb.node.storage.log_and_store import LogAndStore, continues
 from kvdb.raft.confchange import Changer, decode_conf_change, restore
 from kvdb.raft.messages import ConfChangeV2, ConfState, Entry, EntryType
 from kvdb.raft.tracker import Tracker
@@ -130,7 +130,7 @@ def committed_index(log: WriteAheadLog, store: Store) -> int:
     """
     if not continues(log, store):
         return store.applied_index
-    hard_state, _ = Replica(log, store).initial_state()
+    hard_state, _ = LogAndStore(log, store).initial_state()
     return min(hard_state.commit, log.last_index())
 
 

@@ -31,7 +31,7 @@ from twisted.python.failure import Failure
 from kvdb.backup.member_notes import NoteFiles
 from kvdb.common.scratch_directory import scratch_directory
 from kvdb.former_names import keep_former_names
-from kvdb.node.storage.replica import open_replica
+from kvdb.node.storage.log_and_store import open_log_and_store
 from kvdb.offline.committed import Overlay
 from kvdb.offline.files import (
     ReadOnlyFileSystem,
@@ -450,7 +450,7 @@ def write_log(
     log = WriteAheadLog.open(disk.filesystem, f"{directory}/log", Clock())
     try:
         log.set_identity(WalIdentity(store.cluster_id, node_id, instance_id))
-        open_replica(log, store)
+        open_log_and_store(log, store)
         InstanceFile(disk.filesystem, f"{directory}/store").write(instance_id)
         if origin is not None:
             NoteFiles(disk.filesystem, log.directory).note_origin(origin)

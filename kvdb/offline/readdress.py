@@ -3,7 +3,7 @@ Gives the members of a stopped cluster new peer URLs, for example in another sub
 
 The URLs of the members are replicated state: they are in the store, in snapshots, and
 in entries of the log that a member may not have applied, or not even received.
-Replacing them in each directory would make the replicas differ.  So log and store stay
+Replacing them in each directory would make the members differ.  So log and store stay
 as they are, and a file beside the log records where the members are now
 (`kvdb.wal.moves`).  The cluster elects a leader at the new URLs, which are then
 recorded through the log, at the same entry on every member.
@@ -26,7 +26,7 @@ from collections.abc import Iterable, Mapping
 
 from attrs import frozen
 
-from kvdb.node.storage.replica import continues
+from kvdb.node.storage.log_and_store import continues
 from kvdb.offline.committed import apply_until
 from kvdb.offline.directory import (
     UnusableDirectory,

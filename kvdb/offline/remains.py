@@ -28,7 +28,7 @@ from attrs import define, field
 from kvdb.common.escaping import escaped
 from kvdb.common.key_range import KeyRange
 from kvdb.node.storage.founding_file import FOUNDING_FILE
-from kvdb.node.storage.replica import check_owner, continues, may_be_ahead
+from kvdb.node.storage.log_and_store import check_owner, continues, may_be_ahead
 from kvdb.offline.committed import READ_BYTES, commands_of, committed_index
 from kvdb.offline.damaged_store import DamagedOverlay, last_applicable
 from kvdb.offline.directory import (

@@ -11,7 +11,7 @@ Rules: the store is built in memory, whose use is bounded by the size of the log
 from __future__ import annotations
 
 from kvdb.node.storage.founding_file import FoundingFile
-from kvdb.node.storage.replica import continues
+from kvdb.node.storage.log_and_store import continues
 from kvdb.offline.committed import Overlay, apply_until
 from kvdb.offline.directory import open_store
 from kvdb.offline.files import ReadOnlyFileSystem

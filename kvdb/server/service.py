@@ -189,18 +189,18 @@ class NodeService(Service):
     def startService(self) -> None:
         """Start the node and connect to its peers."""
         super().startService()
-        replica = self._store_service.replica
-        assert replica is not None, "the store is opened before the node"
-        own = replica.log.identity
+        data = self._store_service.data
+        assert data is not None, "the store is opened before the node"
+        own = data.log.identity
         assert own is not None, "the log has an identity"
-        file = MovesFile(self._host.filesystem, replica.log.directory)
+        file = MovesFile(self._host.filesystem, data.log.directory)
         is_automatic = self._settings.has_automatic_peer_port
-        if is_automatic and set(replica.store.members) == {own.node_id}:
-            self._leave_taken_port(file, replica.store.members[own.node_id].url)
+        if is_automatic and set(data.store.members) == {own.node_id}:
+            self._leave_taken_port(file, data.store.members[own.node_id].url)
         moves = file.read()
         urls = {
             one.id: moved_url(moves, one.id, one.url)
-            for one in replica.store.members.values()
+            for one in data.store.members.values()
         }
         url = urls.get(own.node_id, self._settings.peer_url)
         self.peer_url = url
@@ -249,7 +249,7 @@ class NodeService(Service):
             reactor,
             source,
             identity,
-            replica,
+            data,
             self._settings.node,
             self._stop,
             self._host.time_of_day,
@@ -267,7 +267,7 @@ class NodeService(Service):
                 reactor,
                 self._settings.node.backup_url,
                 self._settings.node.backup_recipients,
-                NoteFiles(self._host.filesystem, replica.log.directory),
+                NoteFiles(self._host.filesystem, data.log.directory),
             ),
         )
         secured_dial = security.dial(tcp_dial(reactor))
@@ -349,11 +349,11 @@ class NodeService(Service):
 
     def warnings(self) -> Iterator[str]:
         """Yield the member's warnings about its security, settings and audit log."""
-        node, replica = self.node, self._store_service.replica
-        assert node is not None and replica is not None, "the node is not started"
+        node, data = self.node, self._store_service.data
+        assert node is not None and data is not None, "the node is not started"
         other_urls = [
             node.membership.url_of(member)
-            for member in replica.store.members.values()
+            for member in data.store.members.values()
             if member.id != node.identity.node_id
         ]
         yield from self._security.warnings(other_urls)

@@ -22,7 +22,7 @@ from twisted.internet.defer import (
 from twisted.logger import Logger
 
 from kvdb.node.storage.founding_file import FoundingFile
-from kvdb.node.storage.replica import Replica, open_replica
+from kvdb.node.storage.log_and_store import LogAndStore, open_log_and_store
 from kvdb.raft.messages import NO_NODE
 from kvdb.server.config.own_id import listed_id, why_no_id
 from kvdb.server.config.settings import Settings
@@ -280,7 +280,7 @@ class StoreService(Service):
     The service that opens the store, checks it against the Raft log, and closes it.
     """
 
-    replica: Replica | None = None
+    data: LogAndStore | None = None
 
     def __init__(self, host: Host, settings: Settings, log_service: LogService) -> None:
         self._host = host
@@ -314,7 +314,7 @@ class StoreService(Service):
         if is_initial and log_.last_index() == 0 and store.has_no_data(0):
             FoundingFile(self._host.filesystem, log_.directory, identity).write(store)
         try:
-            self.replica = open_replica(log_, store)
+            self.data = open_log_and_store(log_, store)
         except PartsDiffer:
             store.close()
             raise
@@ -323,6 +323,6 @@ class StoreService(Service):
     def stopService(self) -> None:
         """Close the store.  Changes that were not flushed are still in the Raft log."""
         super().stopService()
-        replica, self.replica = self.replica, None  # also if closing fails
-        if replica is not None:
-            replica.store.close()
+        data, self.data = self.data, None  # also if closing fails
+        if data is not None:
+            data.store.close()

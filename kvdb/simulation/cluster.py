@@ -531,7 +531,7 @@ class Cluster:
             member.instance_id
             for machine in well
             if machine.node is not None
-            for member in machine.node.replica.store.members.values()
+            for member in machine.node.store.members.values()
         )
 
     def may_lose_data(self, node_id: int) -> bool:
@@ -618,7 +618,7 @@ class Cluster:
     def newest(self) -> Node | None:
         """The node with the highest applied index."""
         nodes = [machine.node for machine in self.up() if machine.node]
-        return max(nodes, key=lambda n: n.replica.store.applied_index, default=None)
+        return max(nodes, key=lambda n: n.store.applied_index, default=None)
 
     def change_is_pending(self) -> bool:
         """Whether the leader has a membership change in its log that is not applied."""

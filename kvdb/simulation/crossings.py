@@ -170,7 +170,7 @@ def _readdress(cluster: Cluster) -> None:
         known, url = node.store.members, node.identity.url
         if member.id in known and leader.node_id not in known and url != member.url:
             machine.kill()
-            file = MovesFile(machine.filesystem, node.replica.log.directory)
+            file = MovesFile(machine.filesystem, node.log.directory)
             file.write({member.id: Move((url,), member.url)})
             cluster.start(machine)
             cluster.counts["members readdressed"] += 1

@@ -251,7 +251,7 @@ def _lose_power_in_a_candidacy(cluster: Cluster, random: Random) -> bool:
         node = machine.node
         if node is None or machine.lives != life or cluster.mended:
             return
-        syncs = node.replica.log.pending_sync_seconds() > 0
+        syncs = node.log.pending_sync_seconds() > 0
         if syncs and node.pump.raw_node.raft.vote == machine.member_id:
             cluster.timeline.after(patience * random.random(), lose)
         elif tries:
@@ -439,7 +439,7 @@ def _all_have_met(cluster: Cluster, machine: Machine) -> bool:
         return False
     newest = machine.node.identity.starts.newest
     logs = [
-        other.node.replica.log
+        other.node.log
         for other in cluster.up()
         if other.node is not None and other is not machine
     ]

@@ -206,7 +206,7 @@ def _unrest(cluster: Cluster) -> str | None:
     leader = cluster.leader()
     if leader is None or leader.node is None:
         return "there is no leader"
-    core, store = leader.node.pump.raw_node.raft, leader.node.replica.store
+    core, store = leader.node.pump.raw_node.raft, leader.node.store
     if store.applied_index != core.log.last_index():
         return "the leader has unapplied entries"
     learners = store.conf_state.learners
@@ -216,7 +216,7 @@ def _unrest(cluster: Cluster) -> str | None:
         node = cluster.machines[node_id].node
         if node is None or cluster.machines[node_id].is_stopping:
             return f"member {node_id} is not running, or is about to stop"
-        if node.replica.store.applied_index != store.applied_index:
+        if node.store.applied_index != store.applied_index:
             return f"member {node_id} is behind the leader"
         if node.pump.raw_node.raft.term != core.term:
             return f"member {node_id} is in another term"
@@ -237,7 +237,7 @@ def _let_watchers_end(cluster: Cluster) -> None:
     """
     leader = cluster.leader()
     assert leader is not None and leader.node is not None, "no leader at rest"
-    store = leader.node.replica.store
+    store = leader.node.store
 
     def behind() -> list[int | None]:
         # The current revision: a write whose client gave up may still be applied.
@@ -316,7 +316,7 @@ def _compare_stores(cluster: Cluster) -> None:
     members = [cluster.machines[node_id] for node_id in cluster.members()]
 
     def digests() -> dict[int, str]:
-        return {m.node_id: m.node.replica.store.digest() for m in members if m.node}
+        return {m.node_id: m.node.store.digest() for m in members if m.node}
 
     for _ in range(50):
         if len(set(digests().values())) == 1:

@@ -1,10 +1,10 @@
 """
-A rolling hash of the applied state, to detect a replica that has diverged.
+A rolling hash of the applied state, to detect a member that has diverged.
 
 Entries are grouped in windows of `WINDOW_ENTRIES`.  The hash of a window covers the
 results of its commands: the new records, with their revisions and versions, and the
-outcomes.  All replicas must have the same hash at the same index, however the entries
-were batched.  If the memory, the disk or the release of a replica has corrupted its
+outcomes.  All members must have the same hash at the same index, however the entries
+were batched.  If the memory, the disk or the release of a member has corrupted its
 state, its hash differs as soon as a command touches the corrupted part.
 
 Rules: only a complete window has a hash, so a window in which the member started or

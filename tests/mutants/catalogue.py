@@ -1017,7 +1017,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a store ahead of its log is always treated as an interrupted install",
-        "node/storage/replica.py",
+        "node/storage/log_and_store.py",
         "    if not may_be_ahead(log, store):\n",
         "    if False:\n",
         tests="tests/server/test_storage_services.py",

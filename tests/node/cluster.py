@@ -18,7 +18,7 @@ from kvdb.access.initial import InitialUser
 from kvdb.node.backup.destination import BackupDestination
 from kvdb.node.node import Node
 from kvdb.node.settings import NodeSettings
-from kvdb.node.storage.replica import open_replica
+from kvdb.node.storage.log_and_store import open_log_and_store
 from kvdb.peer.codec import decode_messages, encode_frames
 from kvdb.peer.handshake import Hello, MemberIdentity, Purpose, Refusal
 from kvdb.peer.report import decode_report, encode_report
@@ -253,7 +253,7 @@ class Machine:
                 url(self.node_id),
                 starts,
             ),
-            open_replica(log, store),
+            open_log_and_store(log, store),
             self.settings or cluster.settings,
             self._stop,
             cluster.clock.seconds,
@@ -382,7 +382,7 @@ class Cluster:
                 for node in self.nodes()
                 if node.pump.leading
                 and 2 * sum(n.pump.leader == node.pump.node_id for n in self.nodes())
-                > len(node.replica.store.conf_state.voters)
+                > len(node.store.conf_state.voters)
             ]
 
         self.until(lambda: bool(found()))
@@ -413,7 +413,7 @@ class Cluster:
         self.leader()
         self.until(
             lambda: (
-                len({n.replica.store.applied_index for n in self.nodes()}) == 1
+                len({n.store.applied_index for n in self.nodes()}) == 1
                 and len({n.pump.raw_node.raft.log.last_index() for n in self.nodes()})
                 == 1
             )

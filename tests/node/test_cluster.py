@@ -90,9 +90,9 @@ class WritesAndReads(SynchronousTestCase):
                 cluster.node(1 + number % 3), b"k%d" % (number % 7), b"%d" % number
             )
         cluster.settle()
-        digests = {node.replica.store.digest() for node in cluster.nodes()}
+        digests = {node.store.digest() for node in cluster.nodes()}
         self.assertEqual(len(digests), 1)
-        self.assertEqual(cluster.node(1).replica.store.revision, 31)
+        self.assertEqual(cluster.node(1).store.revision, 31)
 
     @pytest.mark.slow
     def test_a_write_longer_than_an_entry_is_refused(self) -> None:
@@ -431,7 +431,7 @@ class Faults(SynchronousTestCase):
                         self.assertLessEqual(int(value or b"-1"), round_)
                 self.assertGreater(len(acknowledged), 10)
                 cluster.settle()
-                digests = {n.replica.store.digest() for n in cluster.nodes()}
+                digests = {n.store.digest() for n in cluster.nodes()}
                 self.assertEqual(len(digests), 1)
 
     @pytest.mark.slow
@@ -457,7 +457,7 @@ class Faults(SynchronousTestCase):
                 for number in range(60):
                     record = cluster.leader().store.get(b"k%d" % number)
                     self.assertEqual(record and record.version, 1)
-                self.assertEqual(cluster.leader().replica.store.revision, 61)
+                self.assertEqual(cluster.leader().store.revision, 61)
 
     def test_term_and_vote_survive_a_restart(self) -> None:
         cluster = Cluster(3)
@@ -466,7 +466,7 @@ class Faults(SynchronousTestCase):
         cluster.run(0.5)
         one, other = (n.pump.node_id for n in cluster.nodes() if n is not leader)
         machine = cluster.machines[one]
-        log = cluster.node(one).replica.log
+        log = cluster.node(one).log
         before = log.hard_state
         self.assertGreater(before.term, 1)
         machine.stop()
@@ -478,7 +478,7 @@ class Faults(SynchronousTestCase):
         last = leader.pump.raw_node.raft.log.last_index
         cluster.run(0.01)
         machine.start()
-        log = cluster.node(one).replica.log
+        log = cluster.node(one).log
         cluster.cut.clear()
         cluster.until(lambda: log.last_index() == last())
         after = log.hard_state
@@ -534,7 +534,7 @@ class Faults(SynchronousTestCase):
         for number in range(60):
             cluster.put(leader, b"k", b"%d" % number)
         cluster.run(1.0)
-        self.assertGreater(leader.replica.log.first_index(), 40)
+        self.assertGreater(leader.log.first_index(), 40)
         cluster.cut.clear()
         cluster.until(lambda: cluster.snapshots > 0)
         cluster.result(leader.transfer_leadership(None))
@@ -578,8 +578,8 @@ class Faults(SynchronousTestCase):
         machine = cluster.machines[1]
         machine.engines.current.flush_polls = 2  # and so two ticks to flush
         node = cluster.leader()
-        first, number = node.replica.log.first_index(), 0
-        while node.replica.log.first_index() == first:
+        first, number = node.log.first_index(), 0
+        while node.log.first_index() == first:
             number += 1
             cluster.put(node, b"k", b"%8192d" % number)  # eight of them fill a segment
         self.assertGreater(number, 30, "it flushed while it was written to")
@@ -605,7 +605,7 @@ class Faults(SynchronousTestCase):
             node.pump.time_of_day = node.backups.time_of_day = clock
             cluster.put(node, b"k", b"%d" % number)
             cluster.result(node.add_member(10 + number, f"http://h:{10 + number}"))
-            [(_, [event])] = node.replica.store.events(node.replica.store.revision - 1)
+            [(_, [event])] = node.store.events(node.store.revision - 1)
             self.assertEqual(event.time_ms, expected)
             backup = node.open_backup()
             reader = BackupReader()
@@ -623,11 +623,11 @@ class Faults(SynchronousTestCase):
         for number in range(150):
             cluster.put(node, b"k", b"%8192d" % number)
             cluster.run(0.2)  # two ticks
-            longest = max(longest, node.replica.log.size_bytes)
-        self.assertGreater(node.replica.log.first_index(), 50)
+            longest = max(longest, node.log.size_bytes)
+        self.assertGreater(node.log.first_index(), 50)
         # Compacted entries are kept to the end of their segment, which has 64 KiB.
         self.assertLess(longest, (200 + 100 + 2 * 64) << 10)
-        self.assertGreater(node.replica.log.size_bytes, 100 << 10)
+        self.assertGreater(node.log.size_bytes, 100 << 10)
 
     def test_a_slow_snapshot_suffices_under_load(self) -> None:
         cluster = Cluster(1, snapshot_bytes=100 << 10, catch_up_bytes=100 << 10)
@@ -641,13 +641,13 @@ class Faults(SynchronousTestCase):
             cluster.put(leader, b"k", b"%16384d" % 0)
             cluster.run(0.04)
         self.assertEqual(cluster.snapshots, 1)
-        self.assertFalse(leader.replica.store.members[2].learner)
+        self.assertFalse(leader.store.members[2].learner)
         # Once it is received, or if it lacks more than the store has, the log is
         # compacted.
         for _ in range(20):
             cluster.put(leader, b"k", b"%16384d" % 0)
             cluster.run(0.2)
-        self.assertLess(leader.replica.log.size_bytes, (200 + 100 + 2 * 64) << 10)
+        self.assertLess(leader.log.size_bytes, (200 + 100 + 2 * 64) << 10)
 
     def test_the_log_kept_for_a_slow_member_is_bounded(self) -> None:
         cluster = Cluster(1, snapshot_bytes=100 << 10, catch_up_bytes=100 << 10)
@@ -658,11 +658,11 @@ class Faults(SynchronousTestCase):
         cluster.add(2).start()
         cluster.result(leader.add_member(2, url(2)))
         for _ in range(100):
-            cluster.result(leader.write(Compact(leader.replica.store.revision)))
+            cluster.result(leader.write(Compact(leader.store.revision)))
             cluster.put(leader, b"k", b"%16384d" % 0)
             cluster.run(0.2)
-        self.assertLess(leader.replica.store.size_bytes, 100 << 10)
-        self.assertLess(leader.replica.log.size_bytes, (200 + 100 + 2 * 64) << 10)
+        self.assertLess(leader.store.size_bytes, 100 << 10)
+        self.assertLess(leader.log.size_bytes, (200 + 100 + 2 * 64) << 10)
 
     def test_history_is_bounded_in_bytes(self) -> None:
         cluster = Cluster(3, history_bytes=4 << 20)
@@ -672,7 +672,7 @@ class Faults(SynchronousTestCase):
             cluster.run(0.5)
         cluster.settle()
         for one in cluster.nodes():
-            store = one.replica.store
+            store = one.store
             self.assertTrue(3 << 20 < store.history_bytes() <= 5 << 20)
             self.assertEqual(store.revision, 13)
             self.assertTrue(7 <= store.compacted_revision <= 9)
@@ -683,7 +683,7 @@ class Faults(SynchronousTestCase):
     def test_history_can_be_kept_until_a_client_discards_it(self) -> None:
         cluster = Cluster(1, history_revisions=0, history_bytes=1 << 20)
         node = cluster.leader()
-        store = node.replica.store
+        store = node.store
         for number in range(5):
             cluster.put(node, b"k", b"%1048576d" % number)
             cluster.run(0.5)
@@ -700,7 +700,7 @@ class Faults(SynchronousTestCase):
         for number in range(20):
             cluster.put(leader, b"k", b"%d" % number)
         cluster.run(1)
-        store = leader.replica.store
+        store = leader.store
         self.assertLess(store.compacted_revision, 2)
         cluster.result(leader.write(Compact(10)))
         cluster.run(1)
@@ -713,7 +713,7 @@ class Faults(SynchronousTestCase):
         cluster.machines[behind].stop()
         for number in range(300):
             cluster.put(leader, b"k%d" % (number % 40), b"%d" % number)
-        self.assertGreater(leader.replica.log.first_index(), 100)
+        self.assertGreater(leader.log.first_index(), 100)
         cluster.machines[behind].start()
         for number in range(50):
             cluster.put(leader, b"more%d" % number, b"x")
@@ -728,9 +728,7 @@ class Faults(SynchronousTestCase):
             for n in cluster.nodes()
         ]
         self.assertEqual(sorted(counts), [(0, 0, 0), (0, 0, 1), (1, 0, 0)])
-        self.assertEqual(
-            cluster.node(behind).replica.store.digest(), leader.replica.store.digest()
-        )
+        self.assertEqual(cluster.node(behind).store.digest(), leader.store.digest())
 
     @pytest.mark.slow
     def test_the_log_waits_for_a_snapshot_of_a_small_store(self) -> None:
@@ -764,14 +762,14 @@ class Faults(SynchronousTestCase):
             cluster.put(leader, b"k", b"v" * 10_000)
         cluster.add(4)
         cluster.result(leader.add_member(4, url(4)))
-        learner_at = leader.replica.store.applied_index
+        learner_at = leader.store.applied_index
         cluster.machines[4].start()
-        cluster.until(lambda: 4 in leader.replica.store.conf_state.voters)
+        cluster.until(lambda: 4 in leader.store.conf_state.voters)
         for _ in range(20):
             cluster.put(leader, b"k", b"v" * 10_000)
-        snapshot = leader.replica.snapshot()
+        snapshot = leader.data.snapshot()
 
-        log = leader.replica.log
+        log = leader.log
 
         def message(kind: MessageType, **fields: Any) -> Message:
             term = leader.pump.raw_node.raft.term
@@ -791,7 +789,7 @@ class Faults(SynchronousTestCase):
         applied: list[int] = []
 
         def apply(store: Store, entries: Sequence[Entry], most: int) -> list[Settled]:
-            if store is behind.replica.store:
+            if store is behind.store:
                 if not applied:
                     cluster.clock.callLater(0, fill_the_disk)
                 applied.append(entries[-1].index)
@@ -803,7 +801,7 @@ class Faults(SynchronousTestCase):
             append(learner_at + 1, snapshot.index - 1)
             disk.space = 0  # the reserve is lost as well
             sink = behind.begin_snapshot(message(MessageType.SNAP, snapshot=snapshot))
-            for chunk in leader.replica.store.open_snapshot().chunks():
+            for chunk in leader.store.open_snapshot().chunks():
                 sink.chunk(chunk)
             sink.finish()
 
@@ -815,7 +813,7 @@ class Faults(SynchronousTestCase):
         self.assertLess(applied[0], learner_at)
         disk.space = 1 << 30
         cluster.run(0.2)
-        self.assertEqual(behind.replica.store.applied_index, snapshot.index)
+        self.assertEqual(behind.store.applied_index, snapshot.index)
         configuration = behind.pump.raw_node.raft.tracker.configuration
         self.assertEqual(configuration.conf_state(), snapshot.conf_state)
 
@@ -831,7 +829,7 @@ class Faults(SynchronousTestCase):
         for number in range(30):
             cluster.put(leader, b"k%d" % number, b"v")
         cluster.settle()
-        self.assertTrue(behind.replica.store.flushing)
+        self.assertTrue(behind.store.flushing)
         cluster.isolate(behind.pump.node_id)
         for number in range(60):
             cluster.put(leader, b"k%d" % number, b"v")
@@ -842,7 +840,7 @@ class Faults(SynchronousTestCase):
             machine.disk.space = 0  # the reserve is lost as well
             cluster.run(0.1)
         self.assertIsNotNone(behind.pump.writer.full)
-        self.assertFalse(behind.replica.store.flushing)
+        self.assertFalse(behind.store.flushing)
         self.assertEqual(machine.stopped, [])
         machine.disk.space = 1 << 30
         cluster.settle()
@@ -884,10 +882,10 @@ class Faults(SynchronousTestCase):
 
         self.patch(MemoryEngine, "flush", full)
         self.patch(MemoryEngines, "discard", lambda _, staged: discarded.append(staged))
-        message = Message(MessageType.SNAP, snapshot=node.replica.snapshot())
+        message = Message(MessageType.SNAP, snapshot=node.data.snapshot())
         for _ in range(2):
             sink = node.begin_snapshot(message)
-            for chunk in node.replica.store.open_snapshot().chunks():
+            for chunk in node.store.open_snapshot().chunks():
                 sink.chunk(chunk)
             self.failureResultOf(sink.finish(), DiskFull)
         self.assertEqual(len(discarded), 2)
@@ -904,7 +902,7 @@ class Faults(SynchronousTestCase):
         def fall_behind() -> Snapshot:
             for number in range(60):
                 cluster.put(leader, b"k%d" % number, b"v")
-            return leader.replica.snapshot()
+            return leader.data.snapshot()
 
         def receive(snapshot: Snapshot) -> None:
             message = Message(
@@ -915,7 +913,7 @@ class Faults(SynchronousTestCase):
                 snapshot=evolve(snapshot),
             )
             sink = behind.begin_snapshot(message)
-            for chunk in leader.replica.store.open_snapshot().chunks():
+            for chunk in leader.store.open_snapshot().chunks():
                 sink.chunk(chunk)
             sink.finish()
 
@@ -928,7 +926,7 @@ class Faults(SynchronousTestCase):
         second = fall_behind()
         receive(second)
         cluster.run(0.1)
-        self.assertEqual(behind.replica.store.applied_index, second.index)
+        self.assertEqual(behind.store.applied_index, second.index)
         self.assertEqual(behind.snapshots.count_installed, 2)
 
     def test_restart_after_compaction(self) -> None:
@@ -936,13 +934,13 @@ class Faults(SynchronousTestCase):
         for number in range(200):
             cluster.put(cluster.leader(), b"k%d" % (number % 9), b"%d" % number)
         cluster.settle()
-        before = cluster.node(1).replica.store.digest()
+        before = cluster.node(1).store.digest()
         for machine in cluster.machines.values():
             machine.stop()
         for machine in cluster.machines.values():
             machine.start()
         cluster.settle()
-        self.assertEqual(cluster.node(1).replica.store.digest(), before)
+        self.assertEqual(cluster.node(1).store.digest(), before)
         self.assertEqual(cluster.read(cluster.leader(), b"k1"), b"199")
 
 
@@ -1048,16 +1046,16 @@ class Membership(SynchronousTestCase):
         cluster.put(cluster.leader(), b"k", b"v")
         cluster.add(4)
         cluster.result(cluster.node(1).add_member(4, url(4)))
-        self.assertEqual(cluster.leader().replica.store.conf_state.learners, (4,))
+        self.assertEqual(cluster.leader().store.conf_state.learners, (4,))
         cluster.machines[4].start()
-        cluster.until(lambda: 4 in cluster.leader().replica.store.conf_state.voters)
+        cluster.until(lambda: 4 in cluster.leader().store.conf_state.voters)
         cluster.settle()
         self.assertEqual(cluster.read(cluster.node(4), b"k"), b"v")
         cluster.put(cluster.node(4), b"l", b"w")
 
     def test_a_learner_is_promoted_only_after_its_instance_is_recorded(self) -> None:
         cluster = Cluster(3)
-        store = cluster.leader().replica.store
+        store = cluster.leader().store
         cluster.result(cluster.leader().add_member(4, url(4)))
         cluster.add(4).start()
         cluster.until(lambda: bool(store.members[4].instance_id))
@@ -1071,7 +1069,7 @@ class Membership(SynchronousTestCase):
         cluster.put(cluster.node(1), b"k", b"v")
         cluster.machines[2].start()
         cluster.settle()
-        cluster.until(lambda: cluster.node(1).replica.store.conf_state.voters == (1, 2))
+        cluster.until(lambda: cluster.node(1).store.conf_state.voters == (1, 2))
         self.assertEqual(cluster.read(cluster.node(2), b"k"), b"v")
 
     def test_a_removed_member_stops_with_status_0(self) -> None:
@@ -1088,7 +1086,7 @@ class Membership(SynchronousTestCase):
                 cluster.until(machine.is_down)
                 self.assertEqual(machine.stopped[0][1], 0)
                 cluster.put(cluster.leader(), b"k", b"v")
-                self.assertNotIn(node_id, cluster.leader().replica.store.members)
+                self.assertNotIn(node_id, cluster.leader().store.members)
 
     def test_a_removal_survives_a_power_loss(self) -> None:
         # Found by simulation: the remaining members used the previous membership, and
@@ -1100,7 +1098,7 @@ class Membership(SynchronousTestCase):
             gone = next(n.pump.node_id for n in cluster.nodes() if n is not leader)
             cluster.run(1.0)  # until nothing else is written
             cluster.result(leader.remove_member(gone))
-            index = leader.replica.store.applied_index
+            index = leader.store.applied_index
             cluster.until(cluster.machines[gone].is_down)
             cluster.settle()
             cluster.run(0.5)
@@ -1110,7 +1108,7 @@ class Membership(SynchronousTestCase):
             # One of three does not return.
             for machine in stay[: size // 2]:
                 node = machine.start()
-                self.assertGreaterEqual(node.replica.log.hard_state.commit, index)
+                self.assertGreaterEqual(node.log.hard_state.commit, index)
             cluster.put(cluster.leader(), b"k", b"v")
 
     def test_a_leader_can_remove_itself(self) -> None:
@@ -1131,7 +1129,7 @@ class Membership(SynchronousTestCase):
         gone.stop = lambda _, status: stopped.append(status)
         number = gone.pump.node_id
         removal = gone.remove_member(number)
-        cluster.until(lambda: number in leader.replica.store.removed)
+        cluster.until(lambda: number in leader.store.removed)
         cluster.isolate(number)
         self.assertNoResult(removal)
         write = gone.write(Put(b"k", b"v"))
@@ -1154,10 +1152,10 @@ class Membership(SynchronousTestCase):
         others = [n for n in cluster.nodes() if n is not leader]
         gone = others[0].pump.node_id
         leader.remove_member(gone).addBoth(lambda _: None)
-        cluster.until(lambda: gone in leader.replica.store.removed)
+        cluster.until(lambda: gone in leader.store.removed)
         cluster.machines[leader.pump.node_id].crash()
         for node in others:
-            self.assertNotIn(gone, node.replica.store.removed)
+            self.assertNotIn(gone, node.store.removed)
         others[0].refused(
             leader.pump.node_id, Refusal(RefusalCode.REMOVED_MEMBER, "it was removed")
         )
@@ -1216,7 +1214,7 @@ class Membership(SynchronousTestCase):
         machine = cluster.machines[gone.pump.node_id]
         with mock.patch.object(admission.Admission, "judge", return_value=None):
             leader.remove_member(machine.node_id).addBoth(lambda _: None)
-            cluster.until(lambda: machine.node_id in gone.replica.store.removed)
+            cluster.until(lambda: machine.node_id in gone.store.removed)
         cluster.isolate(machine.node_id)
         machine.stop()
         machine.start()
@@ -1254,20 +1252,20 @@ class Membership(SynchronousTestCase):
             leader.write(Put(b"%d" % number, bytes(400)))
         cluster.run(0.01)
         behind = False
-        conf_state = leader.replica.store.conf_state
+        conf_state = leader.store.conf_state
         while conf_state.learners:
             progress = leader.pump.raw_node.raft.tracker.progress[2]
-            missing = leader.replica.log.last_index() - progress.match
+            missing = leader.log.last_index() - progress.match
             replicates = progress.state is ProgressState.REPLICATE
             behind = behind or (replicates and missing > 20)
             before = missing
             cluster.run(0.05)
             self.assertLess(cluster.clock.seconds(), 60.0)
-            conf_state = leader.replica.store.conf_state
+            conf_state = leader.store.conf_state
         self.assertTrue(behind, "it was never behind for longer than a tick")
         self.assertLessEqual(before, 5 + 3)
         self.assertIn(2, conf_state.voters)
-        self.assertGreater(node.replica.log.last_index(), 95)
+        self.assertGreater(node.log.last_index(), 95)
 
     def test_invalid_peer_urls_are_refused(self) -> None:
         cluster = Cluster(1)
@@ -1369,7 +1367,7 @@ class Membership(SynchronousTestCase):
         for one in asked:
             cluster.result(one)
         self.assertEqual(
-            cluster.leader().replica.store.conf_state.learners, tuple(range(10, 16))
+            cluster.leader().store.conf_state.learners, tuple(range(10, 16))
         )
 
     def test_leadership_transfer(self) -> None:

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from kvdb.backup.file_format import BackupReader
 from kvdb.node.backup.online import Backups
 from kvdb.node.storage.founding_file import FoundingFile
-from kvdb.node.storage.replica import open_replica
+from kvdb.node.storage.log_and_store import open_log_and_store
 from kvdb.offline.backups.archive import ContentDigest
 from kvdb.offline.directory import result_of
 from kvdb.offline.files import real_filesystem
@@ -71,7 +71,7 @@ def make_member(
     log.set_identity(identity)
     store.bootstrap(CLUSTER_ID, MEMBERS)
     FoundingFile(filesystem, log.directory, identity).write(store)
-    open_replica(log, store)
+    open_log_and_store(log, store)
     entries = [entry(2 + place, one) for place, one in enumerate(commands)] + [*more]
     last = entries[-1].index if entries else 1
     known = last if commit is None else commit

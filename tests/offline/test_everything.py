@@ -18,7 +18,7 @@ from typing import Any, get_args
 import pytest
 from twisted.internet.task import Clock
 
-from kvdb.node.storage.replica import open_replica
+from kvdb.node.storage.log_and_store import open_log_and_store
 from kvdb.offline.committed import apply_until, committed_index
 from kvdb.offline.directory import real_disk, result_of
 from kvdb.offline.files import real_filesystem
@@ -97,7 +97,7 @@ def running(directory: Path) -> Iterator[tuple[WriteAheadLog, Store]]:
     filesystem = real_filesystem()
     log = WriteAheadLog.open(filesystem, f"{directory}/log", Clock())
     store = Store.open(RocksEngines(filesystem, f"{directory}/store"))
-    open_replica(log, store)
+    open_log_and_store(log, store)
     apply_until(log, store, committed_index(log, store))
     yield log, store
     store.close()
@@ -139,7 +139,7 @@ def bring_up_to_date(old: Path, new: Path) -> list[Path]:
     receiver.finish()
     log.begin_install()
     store.install(receiver)
-    open_replica(log, store)
+    open_log_and_store(log, store)
     InstanceFile(filesystem, f"{new}/store").write(instance_of(node_id))
     store.close()
     log.close()

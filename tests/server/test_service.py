@@ -155,7 +155,7 @@ async def test_only_founders_bootstrap_a_cluster(nodes: Nodes) -> None:
     again = nodes.start(2)
     node = again.node_service.node
     assert node is not None
-    assert node.replica.store.applied_index == 0
+    assert node.store.applied_index == 0
     assert not node.pump.raw_node.raft.tracker.configuration.voters
 
 

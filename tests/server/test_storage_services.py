@@ -85,9 +85,9 @@ class Member:
         try:
             log_service.startService()
             store_service.startService()
-            replica = store_service.replica
-            assert replica is not None
-            log, store = replica.log, replica.store
+            data = store_service.data
+            assert data is not None
+            log, store = data.log, data.store
             for index in range(log.last_index() + 1, log.last_index() + 1 + write):
                 log.append([entry(index, Put(b"/k", b"v"))], HardState(1, 1, index))
                 result_of(log.sync())

@@ -53,7 +53,7 @@ def write_windows(cluster: Cluster, number: int) -> None:
 def spoil(machine: Machine) -> None:
     """Corrupt a record in one member's store."""
     assert machine.node is not None, "it does not run"
-    store = machine.node.replica.store
+    store = machine.node.store
     record = store.engine.get(b"k/k")
     assert record is not None, "nothing was written"
     store.engine.write({b"k/k": bytes([record[0] ^ 1]) + record[1:]})
@@ -118,7 +118,7 @@ def test_identical_members_raise_no_alarm() -> None:
         assert list(status.alarms) == []
         known = [member.revision for member in status.members]
         assert known == [3 * WINDOW_ENTRIES + 1] * 3
-        assert len(machine.node.replica.store.rolling_hash.hashes) >= 2
+        assert len(machine.node.store.rolling_hash.hashes) >= 2
         assert [m.role for m in status.members].count("leader") == 1
         for member in status.members:
             others = [n for n in (1, 2, 3) if n != member.id]

@@ -33,7 +33,7 @@ class Disaster:
         survivors = sorted(self.random.sample(sorted(old.machines), size // 2))
         self.lost = sorted(old.machines.keys() - survivors)
         node = old.machines[survivors[0]].node
-        instances = dict(known_instances(node.replica.log, node.store))
+        instances = dict(known_instances(node.log, node.store))
         self.listed = [
             LostMember(f"{node.store.cluster_id:016x}", f"{instances[url]:016x}", url)
             for url in map(peer_url, self.lost)

@@ -190,7 +190,7 @@ def test_a_loss_of_power_in_each_disk_operation_until_the_successor_runs():
 def test_nothing_is_touched_when_a_majority_has_lost_its_data(first, second):
     site = Site()
     survivor, (one, other) = site.leader, site.followers
-    identity, log = survivor.node.identity, survivor.node.replica.log
+    identity, log = survivor.node.identity, survivor.node.log
     span = log.first_index(), log.last_index() + 1, 1 << 20
     entries = list(log.entries(*span))
     one.kill()
@@ -204,7 +204,7 @@ def test_nothing_is_touched_when_a_majority_has_lost_its_data(first, second):
     site.wait(QUIET_SECONDS)
     assert site.ids == [1, 2, 3]
     # Without a leader, it cannot tell again that its last entries are committed.
-    assert list(survivor.node.replica.log.entries(*span)) == entries
+    assert list(survivor.node.log.entries(*span)) == entries
     assert survivor.node.identity.instance_id == identity.instance_id
     for machine in site.cluster.machines.values():
         assert not own_copies(machine.filesystem, DATA)

@@ -21,7 +21,7 @@ from twisted.internet.task import Clock
 
 from kvdb.access.guard import Guard
 from kvdb.common.key_range import KeyRange, one_key, with_prefix
-from kvdb.node.storage.replica import open_replica
+from kvdb.node.storage.log_and_store import open_log_and_store
 from kvdb.offline.committed import apply_until
 from kvdb.offline.directory import result_of
 from kvdb.offline.files import real_filesystem
@@ -208,7 +208,7 @@ def make_directory(directory: Path, *, stored: int | None = None) -> Path:
     log.set_identity(WalIdentity(CLUSTER_ID, 1, instance_of(1)))
     store = Store.open(RocksEngines(filesystem, f"{directory}/store"))
     store.bootstrap(CLUSTER_ID, MEMBERS)
-    open_replica(log, store)
+    open_log_and_store(log, store)
     InstanceFile(filesystem, f"{directory}/store").write(instance_of(1))
     made = entries()
     last = made[-1].index

@@ -131,8 +131,8 @@ def after_power_loss(client, *, flushed=False):
 def catch_up_by_snapshot(leader, follower):
     """Write until an isolated follower needs a snapshot, and let it get one."""
     cluster, before = leader.cluster, leader.cluster.snapshots
-    lacks = follower.node.replica.log.last_index() + 1
-    while leader.node.replica.log.first_index() <= lacks + 1:
+    lacks = follower.node.log.last_index() + 1
+    while leader.node.log.first_index() <= lacks + 1:
         leader.put(b"filler")
     cluster.cut.clear()
     cluster.settle()

@@ -24,7 +24,7 @@ def add_and_promote(client):
     client.cluster.run(2)
     assert learners(client) == [url(4)]
     client.call("MemberPromote", ID=learner)
-    assert 4 in client.node.replica.store.conf_state.voters
+    assert 4 in client.node.store.conf_state.voters
 
 
 def test_a_learner_that_never_started_is_not_promoted():
@@ -41,9 +41,7 @@ def test_a_new_peer_url_does_not_promote_a_learner():
     leader.call("MemberUpdate", ID=add(leader), peerURLs=[url(5)])
     cluster.settle()
     assert learners(leader) == [url(5)]
-    assert {node.replica.store.conf_state.learners for node in cluster.nodes()} == {
-        (4,)
-    }
+    assert {node.store.conf_state.learners for node in cluster.nodes()} == {(4,)}
 
 
 @pytest.mark.parametrize("flushed", [False, True])

@@ -21,7 +21,7 @@ def test_a_deletion_at_the_compacted_revision_is_delivered(then, is_created_agai
     if is_created_again:
         expected.append(("PUT", b"a", client.put(b"a")))
     client.call("Compact", revision=deleted)
-    client.cluster.until(lambda: client.node.replica.store.is_swept)
+    client.cluster.until(lambda: client.node.store.is_swept)
     if then != "nothing":
         client = after_power_loss(client, flushed=then == "flush")
     for prev_kv in (False, True):
@@ -39,7 +39,7 @@ def test_a_slow_watch_gets_every_event_or_is_told_of_the_compaction(beyond):
     deleted = client.call("DeleteRange", key=b"a").header.revision
     created = client.put(b"a")
     client.call("Compact", revision=deleted + beyond)
-    client.cluster.until(lambda: client.node.replica.store.is_swept)
+    client.cluster.until(lambda: client.node.store.is_swept)
     watch.responses.is_full = False
     watch.requests.resume()
     if beyond:

@@ -26,7 +26,7 @@ from attrs import define, field
 from twisted.logger import Logger
 
 from kvdb.node.settings import NodeSettings
-from kvdb.node.storage.replica import Replica
+from kvdb.node.storage.log_and_store import LogAndStore
 from kvdb.raft.messages import Entry, EntryType
 from kvdb.store.codecs.command_codec import decode_command, split_commands
 from kvdb.store.commands import adds_data
@@ -76,7 +76,7 @@ class DiskHealth:
         `room` and `check` update this and `full`.
     """
 
-    _replica: Replica
+    _data: LogAndStore
     _settings: NodeSettings
     stalled_for: float = 0.0
     full: DiskFull | None = None
@@ -107,7 +107,7 @@ class DiskHealth:
         """
         room = sys.maxsize
         spare = SPARE_SEGMENTS * self._settings.segment_bytes
-        store = self._replica.store
+        store = self._data.store
         self.full = None
         for directory, space in self._spaces():
             has_store = directory == store.engines.directory
@@ -149,7 +149,7 @@ class DiskHealth:
         grows to its bound too.  It is negative if the store would have to shrink, and
         None if the file system does not report its free space.
         """
-        store, wal = self._replica.store, self._replica.log
+        store, wal = self._data.store, self._data.log
         space = wal.space(store.engines.directory)
         if space is None:
             return None
@@ -161,9 +161,9 @@ class DiskHealth:
         return free // 2 if store.size_bytes < MAX_RESERVE_BYTES else free
 
     def _spaces(self) -> Iterator[tuple[str, Space]]:
-        replica = self._replica
-        for directory in (replica.log.directory, replica.store.engines.directory):
-            space = replica.log.space(directory)
+        data = self._data
+        for directory in (data.log.directory, data.store.engines.directory):
+            space = data.log.space(directory)
             if space is not None:
                 yield directory, space
 
@@ -180,8 +180,8 @@ class DiskHealth:
         Whether the free space is at least `times` the size of the store's unflushed
         data.
         """
-        store = self._replica.store
-        space = self._replica.log.space(store.engines.directory)
+        store = self._data.store
+        space = self._data.log.space(store.engines.directory)
         return space is None or space.free >= times * store.unflushed_bytes
 
     def flush_room(self) -> int:
@@ -189,7 +189,7 @@ class DiskHealth:
         The bytes by which the store's unflushed data can grow until a flush may no
         longer fit on the disk, as of the last measurement of the free space.
         """
-        return self._free - self._replica.store.unflushed_bytes
+        return self._free - self._data.store.unflushed_bytes
 
     def is_safe_to_flush(self) -> bool:
         """
@@ -200,7 +200,7 @@ class DiskHealth:
         by twice as much as it did in the last `TREND_TICKS` ticks of the timer.
         """
         lost = max([self._free, *self._recent_free]) - self._free
-        return self._free - 2 * lost >= self._replica.store.unflushed_bytes
+        return self._free - 2 * lost >= self._data.store.unflushed_bytes
 
     def needs_flush(self) -> bool:
         """
@@ -208,9 +208,7 @@ class DiskHealth:
         space.  Deletions on a full disk cause this, because the deleted values are
         copied to the history.
         """
-        is_much = (
-            self._replica.store.unflushed_bytes > self._settings.segment_bytes // 4
-        )
+        is_much = self._data.store.unflushed_bytes > self._settings.segment_bytes // 4
         return is_much and not self.has_reserve(2)
 
     def takes_from_reserve(self, entries: Sequence[Entry]) -> bool:
@@ -234,8 +232,8 @@ class DiskHealth:
         with suppress(DiskFull):
             self.room()
         self._recent_free.append(self._free)
-        waited = self._replica.log.pending_sync_seconds()
-        was_hung, directory = self.is_hung, self._replica.log.directory
+        waited = self._data.log.pending_sync_seconds()
+        was_hung, directory = self.is_hung, self._data.log.directory
         self.stalled_for = waited if waited >= self._settings.election_timeout else 0.0
         if self.stalled_for:
             self._slow_ticks_left = SLOW_MEMORY * self._settings.election_ticks
@@ -259,8 +257,8 @@ class DiskHealth:
         directory, space = fullest
         # A large store reserves space for compactions, and may refuse writes while more
         # than `bound` is free.  The alarm must come before that.
-        store = self._replica.store
-        of_store = self._replica.log.space(store.engines.directory)
+        store = self._data.store
+        of_store = self._data.log.space(store.engines.directory)
         kept = ""
         if space.free >= bound:
             if of_store is None or of_store.free >= bound + MAX_RESERVE_BYTES:

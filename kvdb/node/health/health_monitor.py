@@ -100,7 +100,7 @@ class HealthMonitor(PumpObserver):
         self._tick_number = self._current_tick()
 
     def ticked(self) -> None:
-        self._missing_file = self._missing_file or self.pump.replica.missing_file()
+        self._missing_file = self._missing_file or self.pump.data.missing_file()
         self._measure_lag()
         if not self.has_caught_up:
             self._limit_replay()

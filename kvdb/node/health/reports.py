@@ -1,8 +1,8 @@
 """
-Reports between members, and the detection of diverged replicas.
+Reports between members, and the detection of diverged members.
 
 Reports let operators see the whole cluster from any member.  Each report also carries
-the hashes of what was applied (`kvdb.store.rolling_hash`).  A replica that differs from
+the hashes of what was applied (`kvdb.store.rolling_hash`).  A member that differs from
 the majority at the same index is wrong, whatever the cause: it stops, and does not
 start again with that data.
 

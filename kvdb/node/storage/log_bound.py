@@ -22,7 +22,7 @@ from attrs import frozen
 
 from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.settings import NodeSettings
-from kvdb.node.storage.replica import Replica
+from kvdb.node.storage.log_and_store import LogAndStore
 from kvdb.raft.log import RaftLog
 
 
@@ -34,7 +34,7 @@ class LogBound:
     removed.
     """
 
-    _replica: Replica
+    _data: LogAndStore
     _settings: NodeSettings
     _disk: DiskHealth
 
@@ -46,7 +46,7 @@ class LogBound:
         """
         settings = self._settings
         by_entries = durable - min(settings.catch_up_entries, settings.snapshot_count)
-        by_bytes = self._replica.log.first_within(durable, settings.catch_up_bytes) - 1
+        by_bytes = self._data.log.first_within(durable, settings.catch_up_bytes) - 1
         return max(by_entries, by_bytes)
 
     def is_reached(self, unwritten_bytes: int = 0) -> bool:
@@ -54,11 +54,11 @@ class LogBound:
         Whether the log is at its size limit once `unwritten_bytes` are added to it.
         Entries that are kept only for a follower that is catching up do not count.
         """
-        wal = self._replica.log
+        wal = self._data.log
         excess = wal.file_bytes + unwritten_bytes - self._settings.max_log_bytes
         if excess < 0:
             return False
-        durable = self._replica.store.durable_index
+        durable = self._data.store.durable_index
         if not wal.first_index() <= durable <= wal.last_index():
             return True
         return excess >= wal.bytes_freed_by(self.cut_index(durable))
@@ -84,7 +84,7 @@ class LogBound:
         Whether the log is at its size limit, counting the entries that the Raft core
         has accepted and that are not written yet.
         """
-        unwritten = core.last_index() - self._replica.log.last_index()
+        unwritten = core.last_index() - self._data.log.last_index()
         if unwritten <= 0:
             return self.is_reached()
         entries = core.unstable.entries[-unwritten:]
@@ -96,7 +96,7 @@ class LogBound:
         of the store is running, or entries up to the index `last` are unflushed and
         there is space to flush them.
         """
-        store = self._replica.store
+        store = self._data.store
         if store.flushing:
             return True
         return last > store.durable_index and self._disk.has_reserve()

@@ -19,7 +19,7 @@ from typing import Final
 from attrs import define, field, frozen
 from google_crc32c import value as crc32c
 
-from kvdb.node.storage.replica import continues, may_be_ahead
+from kvdb.node.storage.log_and_store import continues, may_be_ahead
 from kvdb.offline.backups.archive import ContentDigest
 from kvdb.offline.checks.check_log import Read
 from kvdb.offline.checks.findings import LATER, REPLACE, START, Findings

@@ -7,7 +7,7 @@ from __future__ import annotations
 from contextlib import closing, suppress
 from typing import Final
 
-from kvdb.node.storage.replica import ForeignStore, Replica
+from kvdb.node.storage.log_and_store import ForeignStore, LogAndStore
 from kvdb.peer.handshake import MemberIdentity
 from kvdb.peer.rejoining import RejoinRequest
 from kvdb.raft.log import AcknowledgedLost
@@ -56,16 +56,16 @@ def describe(
     )
 
 
-def describe_open(url: str, replica: Replica) -> RejoinRequest | None:
+def describe_open(url: str, data: LogAndStore) -> RejoinRequest | None:
     """
     Return the request of the process at `url` whose log and store are open; None if the
     store shows that an operator has removed the member, which needs no verdict.
     """
-    identity, store = replica.log.identity, replica.store
+    identity, store = data.log.identity, data.store
     assert identity is not None, "the log has an identity"
     if identity.node_id in store.removed and identity.node_id not in store.replacements:
         return None
-    has_data = not store.has_no_data(replica.log.last_index())
+    has_data = not store.has_no_data(data.log.last_index())
     return describe(url, identity, has_data=has_data)
 
 

@@ -148,7 +148,7 @@ class Rejoiner:
     async def _ask(self) -> Ruling:
         """Ask once to be replaced, and log what the replacement waits for."""
         node = self._node
-        request = directory.describe_open(self._settings.peer_url, node.replica)
+        request = directory.describe_open(self._settings.peer_url, node.data)
         if request is None:
             return Ruling.AS_USUAL
         node.rejoin_request = evolve(request, ticket=self._ticket)

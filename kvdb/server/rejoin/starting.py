@@ -180,8 +180,8 @@ class RejoinService(Service):
             filesystem = self._host.filesystem
             request = directory.describe_corrupt(url, filesystem, settings.data_dir)
             return _Directory(request, error=error)
-        assert stores.replica is not None, "the store was just opened"
-        request = directory.describe_open(url, stores.replica)
+        assert stores.data is not None, "the store was just opened"
+        request = directory.describe_open(url, stores.data)
         return _Directory(request, identity.removed or identity.diverged)
 
     async def _close(self) -> None:

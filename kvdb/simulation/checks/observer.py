@@ -181,7 +181,7 @@ class Observer:
         if mark != seen.mark:
             seen.mark = mark
             self._look_at_core(machine, core, seen)
-        store = node.replica.store
+        store = node.store
         if store.revision > self.chronicle.revision:
             self.chronicle.read(store)
         if not node.pump.running:
@@ -272,7 +272,7 @@ class Observer:
     # A new life.
 
     def _begin(self, machine: Machine, node: Node) -> _Seen:
-        log = node.replica.log
+        log = node.log
         if log.repaired is not None:
             self.counts["torn ends of logs repaired"] += 1
         first = log.first_index()
@@ -281,8 +281,8 @@ class Observer:
         seen = _Seen(
             machine.member_id, machine.lives, log.hard_state.term, Role.FOLLOWER
         )
-        seen.applied = node.replica.store.applied_index
-        seen.revision = node.replica.store.revision
+        seen.applied = node.store.applied_index
+        seen.revision = node.store.revision
         seen.committed = node.pump.raw_node.raft.log.committed
         seen.first, seen.terms = first, terms
         if old is not None and old.member_id == seen.member_id:
@@ -294,7 +294,7 @@ class Observer:
         self.disturbed_at = self.chronicle.moment()
         has_other_data = old is None or old.member_id != seen.member_id
         self._note_start(machine, seen.committed, has_other_data)
-        self._look_at_leases(machine, node.replica.store, seen)
+        self._look_at_leases(machine, node.store, seen)
         return seen
 
     def _note_start(
@@ -578,7 +578,7 @@ class Observer:
         by_own_clock = disturbed.clocks.get(machine.node_id, disturbed.now) - ahead
         recovered = max(disturbed.now, by_own_clock) + RECOVERY_SECONDS
         ends = {}
-        for lease in machine.node.replica.store.leases.by_id.values():
+        for lease in machine.node.store.leases.by_id.values():
             # After an outage, clients get time to renew their leases.
             renewed = max(known[lease.id][1] - ahead, recovered)
             ends[lease.id] = renewed + lease.ttl + GRACE_SECONDS

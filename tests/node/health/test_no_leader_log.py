@@ -117,7 +117,7 @@ class LeaderlessTests(SynchronousTestCase):
         failed = self.failureResultOf(self.fails(node.read_barrier()), Unavailable)
         self.assertIn("waits to join", str(failed.value))
         self.cluster.result(self.cluster.leader().add_member(4, url))
-        self.cluster.until(lambda: bool(node.replica.store.members))
+        self.cluster.until(lambda: bool(node.store.members))
         self.assertEqual([w for w in node.status().warnings if "join" in w], [])
 
     def fails(self, deferred: Deferred[None]) -> Deferred[None]:

@@ -90,7 +90,7 @@ class Upgrades(SynchronousTestCase):
             cluster.result(node.write(Delete(b"k"))).status, OutcomeStatus.DONE
         )
         cluster.result(node.add_member(4, url(4)))
-        self.assertEqual(node.replica.store.format_version, 1)
+        self.assertEqual(node.store.format_version, 1)
 
     def test_a_member_that_was_not_met_counts_as_earlier(self) -> None:
         cluster = self.begin({1: 4, 2: 4})

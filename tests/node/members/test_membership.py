@@ -29,7 +29,7 @@ from tests.node.cluster import Cluster, url
 
 def changes_in_log(node: Node) -> list[MemberChange]:
     """The membership changes in a member's log."""
-    log = node.replica.log
+    log = node.log
     entries = log.entries(log.first_index(), log.last_index() + 1, 1 << 30)
     return [
         decode_member_change(as_v2(decode_conf_change(entry)).context)
@@ -57,9 +57,9 @@ class Records(SynchronousTestCase):
         expected = [(name, (f"http://client:{n}",)) for n, name in enumerate(names, 1)]
         for node in cluster.nodes():
             cluster.until(lambda n=node: self.recorded(n) == expected)  # type: ignore[misc]
-        index = cluster.leader().replica.store.applied_index
+        index = cluster.leader().store.applied_index
         cluster.run(1.0)
-        self.assertEqual(cluster.leader().replica.store.applied_index, index)
+        self.assertEqual(cluster.leader().store.applied_index, index)
 
     def test_connections_follow_a_new_peer_url(self) -> None:
         cluster = Cluster(3)
@@ -222,11 +222,11 @@ class ConcurrentChanges(SynchronousTestCase):
                 self.assertIsInstance(error, (MembershipRefused, OutcomeUnknown))
         leader = cluster.leader()
         cluster.put(leader, b"k", b"v")
-        stayed = leader.replica.store.members
-        index = leader.replica.store.applied_index
+        stayed = leader.store.members
+        index = leader.store.applied_index
         for node in cluster.nodes():
             if node.pump.node_id in stayed:
-                store = node.replica.store
+                store = node.store
                 cluster.until(lambda s=store: s.applied_index >= index)  # type: ignore[misc]
                 self.assertEqual(store.members.keys(), stayed.keys())
 
@@ -310,7 +310,7 @@ class ConcurrentChanges(SynchronousTestCase):
             cluster.node(node).remove_member(node) for node in self.others(cluster)[:2]
         ]
         self.check(cluster, self.outcomes(cluster, *asked), done=2)
-        self.assertEqual(len(leader.replica.store.conf_state.voters), 3)
+        self.assertEqual(len(leader.store.conf_state.voters), 3)
 
     def test_removal_of_one_member_through_all_members(self) -> None:
         for token, done in ((b"", 1), (b"a key", 3)):
@@ -334,7 +334,7 @@ class ConcurrentChanges(SynchronousTestCase):
         cluster.add(5).start()
         asked = [leader.add_member(5, url(5)), leader.remove_member(gone)]
         self.check(cluster, self.outcomes(cluster, *asked), done=2)
-        store = leader.replica.store
+        store = leader.store
         cluster.until(lambda: 5 in store.conf_state.voters)
         cluster.put(cluster.leader(), b"k", b"v")
 
@@ -377,7 +377,7 @@ class ConcurrentChanges(SynchronousTestCase):
         except DatabaseError as raised:
             error.append(raised)
         self.assertEqual(len(error), 1, "a learner that never was there")
-        self.assertEqual(node.replica.store.conf_state.learners, (4,))
+        self.assertEqual(node.store.conf_state.learners, (4,))
 
 
 class EarlierReleases(SynchronousTestCase):

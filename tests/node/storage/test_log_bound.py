@@ -43,7 +43,7 @@ def write(cluster, node, count, writers=4):
     def is_done():
         for one in cluster.nodes():
             own = one.pump.node_id
-            peaks[own] = max(peaks[own], one.replica.log.file_bytes)
+            peaks[own] = max(peaks[own], one.log.file_bytes)
         return len(outcomes) == count
 
     left = iter(range(count - writers))
@@ -84,7 +84,7 @@ def test_the_tail_gives_way_to_free_a_long_segment():
     cluster.run(1.0)
     cluster.put(node, b"k", VALUE)  # this begins the next segment
     cluster.run(1.0)
-    assert node.replica.log.file_bytes < bound(cluster) // 2
+    assert node.log.file_bytes < bound(cluster) // 2
 
 
 def test_a_slow_follower_keeps_its_bound_and_catches_up():
@@ -130,7 +130,7 @@ def test_a_log_full_of_uncommitted_entries_takes_those_of_a_new_leader():
         former.write(Put(b"k", VALUE)).addErrback(lambda _: None)
     cluster.run(5.0)
     assert former.pump.log_bound.is_reached()
-    assert former.replica.log.file_bytes < bound(cluster) + (1 << 20) + OVERSHOOT
+    assert former.log.file_bytes < bound(cluster) + (1 << 20) + OVERSHOOT
     leader = cluster.leader()
     cluster.put(leader, b"new", b"v")
     cluster.cut.clear()
@@ -149,7 +149,7 @@ def test_entries_kept_for_a_member_that_catches_up_delay_no_write():
     for _ in range(140):
         cluster.result(leader.write(Put(b"k", VALUE)), 0.05)
         cluster.run(0.1)
-    assert leader.replica.log.file_bytes > 2 * bound(cluster)
+    assert leader.log.file_bytes > 2 * bound(cluster)
 
 
 def test_nothing_waits_for_a_flush_that_cannot_start(monkeypatch):
@@ -158,4 +158,4 @@ def test_nothing_waits_for_a_flush_that_cannot_start(monkeypatch):
     monkeypatch.setattr(type(node.pump.disk), "has_reserve", lambda *_: False)
     assert write(cluster, node, 100)[1] > bound(cluster)
     monkeypatch.undo()
-    cluster.until(lambda: node.replica.log.file_bytes < bound(cluster) // 2)
+    cluster.until(lambda: node.log.file_bytes < bound(cluster) // 2)

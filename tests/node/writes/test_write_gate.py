@@ -135,10 +135,10 @@ def test_a_stalled_follower_gathers_nothing_and_catches_up():
     leader, follower, _ = roles(cluster)
     follower.store.engine.backlog = FULL_BACKLOG
     cluster.run(0.1)
-    before = follower.replica.last_index(), follower.store.applied_index
+    before = follower.data.last_index(), follower.store.applied_index
     cluster.put(leader, b"k", b"v")
     cluster.run(3)
-    assert (follower.replica.last_index(), follower.store.applied_index) == before
+    assert (follower.data.last_index(), follower.store.applied_index) == before
     follower.store.engine.backlog = 0
     assert cluster.read(follower, b"k") == b"v"
 
@@ -161,7 +161,7 @@ def test_a_member_without_room_is_rarely_offered_a_snapshot():
 def test_a_snapshot_that_did_not_fit_is_not_begun_again():
     cluster = Cluster(1)
     node = cluster.leader()
-    message = Message(MessageType.SNAP, snapshot=node.replica.snapshot())
+    message = Message(MessageType.SNAP, snapshot=node.data.snapshot())
     node.snapshots.store_bytes_of = lambda _: 100 * MIB
     leave(cluster, 60 * MIB, node)
     sink = node.begin_snapshot(message)
@@ -175,7 +175,7 @@ def test_a_snapshot_that_did_not_fit_is_not_begun_again():
 
 def test_no_snapshot_is_begun_while_the_last_one_holds_memory():
     node = Cluster(1).leader()
-    message = Message(MessageType.SNAP, snapshot=node.replica.snapshot())
+    message = Message(MessageType.SNAP, snapshot=node.data.snapshot())
     node.store.engines.is_discarding = True
     with pytest.raises(SnapshotRefused, match="still being removed"):
         node.begin_snapshot(message)
@@ -186,7 +186,7 @@ def test_a_snapshot_is_received_as_fast_as_the_disk_takes_it(monkeypatch):
     node = cluster.leader()
     staged = MemoryEngine(flush_polls=3, backlog=FULL_BACKLOG)
     monkeypatch.setattr(MemoryEngines, "stage", lambda _: staged)
-    message = Message(MessageType.SNAP, snapshot=node.replica.snapshot())
+    message = Message(MessageType.SNAP, snapshot=node.data.snapshot())
     sink = node.begin_snapshot(message)
     first, *rest = node.store.open_snapshot().chunks()
     taken = sink.chunk(first)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvdb.node.storage.replica import ForeignStore
+from kvdb.node.storage.log_and_store import ForeignStore
 from kvdb.server.rejoin.directory import is_loss
 from kvdb.store.engine.rocks import _engine_error
 from kvdb.store.store import StoreFormatError

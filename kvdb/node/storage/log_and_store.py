@@ -28,7 +28,7 @@ class ForeignStore(PartsDiffer):
 
 
 @frozen(slots=True)
-class Replica:
+class LogAndStore:
     """
     A member's log and store, as the Raft core reads them.  Implements `LogReader`.
     """
@@ -79,10 +79,10 @@ class Replica:
         return Snapshot(store.applied_index, store.applied_term, store.conf_state)
 
 
-def open_replica(log: WriteAheadLog, store: Store) -> Replica:
+def open_log_and_store(log: WriteAheadLog, store: Store) -> LogAndStore:
     """
     Make a member's Raft log and store consistent when it starts, and return them as a
-    `Replica`.
+    `LogAndStore`.
 
     The store may be ahead of the log if a crash interrupted the installation of a
     snapshot, or if the cluster was just created.  The log is then emptied, and
@@ -108,7 +108,7 @@ def open_replica(log: WriteAheadLog, store: Store) -> Replica:
     if continues(log, store):
         if log.identity is not None and log.identity.installing:
             log.end_install()
-        return Replica(log, store)
+        return LogAndStore(log, store)
     if not may_be_ahead(log, store):
         raise PartsDiffer(
             f"{places[1]} holds entry {applied} of term {store.applied_term}, and"
@@ -122,7 +122,7 @@ def open_replica(log: WriteAheadLog, store: Store) -> Replica:
     # member knew: it gets it again from its leader.
     hard_state = HardState(term, vote, applied)
     log.reset(applied, store.applied_term, hard_state)
-    return Replica(log, store)
+    return LogAndStore(log, store)
 
 
 def check_owner(log: WriteAheadLog, store: Store) -> None:
