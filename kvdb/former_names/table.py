@@ -372,6 +372,8 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "kvdb.node.storage.compaction": {"GARBAGE": "kvdb.node.storage.garbage:GARBAGE"},
     "kvdb.node.pump": {
+        "MISSED_HEARTBEATS": "kvdb.node.raft_state:MISSED_HEARTBEATS",
+        "PumpObserver": "kvdb.node.raft_state:RaftObserver",
         "MAX_UNCOMMITTED_BYTES": "kvdb.node.settings:MAX_UNCOMMITTED_BYTES",
         "NO_LEADER": "kvdb.node.explanations:NO_LEADER",
         "NOT_ADDED": "kvdb.node.explanations:NOT_ADDED",

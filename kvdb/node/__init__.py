@@ -1,11 +1,15 @@
 """
 The node: moves data between the Raft core, the log, the store and the peers.  Begin
-with `pump`, and then read `node`.
+with `pump`, and then read `node`.  No other module knows the pump: each part gets what
+it uses, so its constructor says what it may touch.
 
 ::
 
     pump                  the loop that drives the Raft core
     node                  assembles the parts, and implements `kvdb.database`
+    raft_state            what the parts see of the Raft core, and may ask of it
+    requests              where writes and read barriers enter
+    leader_calls          calls that a follower has its leader serve
     reads, overdue_reads  linearizable reads
     watches               delivers changes of keys
     outbox                messages on their way to the other members

@@ -15,17 +15,20 @@ administrator has done since.  These rules prevent that:
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import partial
 from typing import Any
 
 from attrs import define, field
 from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from kvdb.access.initial import InitialUser
 from kvdb.database import DatabaseError, NoLeader, OutcomeUnknown
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.raft_state import RaftObserver, RaftState
+from kvdb.node.requests import Requests
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.access.accounts import ROOT, AccountTable
 from kvdb.store.access.first_enabling import (
@@ -75,7 +78,7 @@ def missing_changes(
 
 
 @define(slots=True, eq=False)
-class InitialAccounts(PumpObserver):
+class InitialAccounts(RaftObserver):
     """
     While this member leads a cluster whose accounts were never enabled, creates the
     initial users and enables accounts.
@@ -85,34 +88,37 @@ class InitialAccounts(PumpObserver):
         repeated, because it is still in the log or the store has refused it.
     """
 
-    _pump: Pump
+    _clock: IReactorTime
     _store: Store
+    _raft: RaftState
+    _requests: Requests
+    _fail: Callable[[Failure], None]
     users: Sequence[InitialUser]
     _is_working: bool = False
     _given_up: tuple[int, ChangeAccounts] | None = None
     _warnings: RateLimitedLog = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._warnings = RateLimitedLog(self._pump.clock, log)
+        self._warnings = RateLimitedLog(self._clock, log)
 
     def ticked(self) -> None:
-        if self.users and self._pump.leading and not self._is_working and self._next():
+        if self.users and self._raft.leading and not self._is_working and self._next():
             self._is_working = True
-            self._create(self._pump.term).addErrback(self._pump.fail)
+            self._create(self._raft.term).addErrback(self._fail)
 
     def _next(self) -> ChangeAccounts | None:
         """The command to propose now, if there is one."""
         command = next(missing_changes(self._store.accounts, self.users), None)
-        return None if (self._pump.term, command) == self._given_up else command
+        return None if (self._raft.term, command) == self._given_up else command
 
     @inlineCallbacks
     def _create(self, term: int) -> Generator[Deferred[Any], Any, None]:
         check = partial(self._require_leadership, term)
         try:
-            yield self._pump.read_barrier()
+            yield self._requests.read_barrier()
             while (command := self._next()) is not None:
                 try:
-                    outcome = yield self._pump.write_if(command, check)
+                    outcome = yield self._requests.write_if(command, check)
                 except OutcomeUnknown:
                     self._given_up = term, command
                     raise
@@ -124,13 +130,13 @@ class InitialAccounts(PumpObserver):
         except NoLeader:
             pass  # The next leader continues.
         except DatabaseError as error:
-            if self._pump.running:
+            if self._raft.running:
                 self._warn(str(error))
         finally:
             self._is_working = False
 
     def _require_leadership(self, term: int) -> None:
-        if not self._pump.leading or self._pump.term != term:
+        if not self._raft.leading or self._raft.term != term:
             raise NoLeader("this member is no longer the leader")
 
     def _warn(self, why: str) -> None:

@@ -6,8 +6,6 @@ connections.  It refuses what the member's health rules out, and passes every ot
 to the part that is responsible for it.
 """
 
-# ruff: noqa: PLW0108 - lambdas here defer the look-up of parts that do not exist yet
-
 from __future__ import annotations
 
 import random
@@ -47,11 +45,12 @@ from kvdb.node.elections.failover import Failover
 from kvdb.node.elections.leadership import Leadership
 from kvdb.node.elections.priorities import Priorities
 from kvdb.node.health.clocks import Clocks
+from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.health_monitor import HealthMonitor
 from kvdb.node.health.no_leader_log import NoLeaderLog
 from kvdb.node.health.reports import Reports
 from kvdb.node.initial_accounts import InitialAccounts
-from kvdb.node.leases.leader_calls import CALL_TYPES, LeaderCalls
+from kvdb.node.leader_calls import CALL_TYPES, LeaderCalls
 from kvdb.node.leases.lease_expiry import LeaseExpiry
 from kvdb.node.leases.working_time import WorkingTime
 from kvdb.node.members.admission import Admission
@@ -65,9 +64,11 @@ from kvdb.node.members.promotion import Promotions
 from kvdb.node.members.refused_members import RefusedMembers
 from kvdb.node.members.replacements import Replacements
 from kvdb.node.outbox import Outbox
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.pump import Handlers, Pump
+from kvdb.node.raft_state import RaftControl, RaftObserver
+from kvdb.node.requests import Requests
 from kvdb.node.settings import NodeSettings
-from kvdb.node.status import alarms, node_status
+from kvdb.node.status import StatusSources, alarms, node_status
 from kvdb.node.storage.compaction import Compaction
 from kvdb.node.storage.history_space import HistorySpace
 from kvdb.node.storage.log_and_store import LogAndStore
@@ -144,7 +145,7 @@ class NodeNetwork(Protocol):
 
 
 @define(slots=True, eq=False, repr=False)
-class Node(PumpObserver):
+class Node(RaftObserver):
     """
     One member of a cluster.  Call `attach` and then `start` before any other method.
 
@@ -176,7 +177,10 @@ class Node(PumpObserver):
     network: NodeNetwork = field(init=False)
     store: Store = field(init=False)
     log: WriteAheadLog = field(init=False)
+    disk: DiskHealth = field(init=False)
     pump: Pump = field(init=False)
+    raft: RaftControl = field(init=False)
+    requests: Requests = field(init=False)
     capabilities: Capabilities = field(init=False)
     membership: Membership = field(init=False)
     admission: Admission = field(init=False)
@@ -216,148 +220,183 @@ class Node(PumpObserver):
     )
     rejoin_request: RejoinRequest | None = field(init=False, default=None)
     _shipper: BackupShipper | None = field(init=False, default=None)
-    _observers: Sequence[PumpObserver] = field(init=False)
+    _initial_accounts: InitialAccounts = field(init=False)
+    _compaction: Compaction = field(init=False)
+    _status_sources: StatusSources = field(init=False)
     _term_at_start: int = 0
     _has_flushed_accounts: bool = False
 
     def attach(self, network: NodeNetwork) -> None:
         """
-        Create the node's parts, which reach the other members through `network`.
+        Create the node's parts, which reach the other members through `network`.  Each
+        group of parts uses only those before it.
 
         This is a separate step because the network is constructed with the node, whose
         callbacks it calls.
         """
-        self.network = network
-        self.store = store = self.data.store
-        self.log = self.data.log
-        self.capabilities = Capabilities(self.identity.node_id, store, network.versions)
-        self.admission = Admission(
-            self.identity, store, PeerStarts(self.log, self.fail)
-        )
-        self._lost_members = LostMembers(self.clock, self.read_lost)
-        self.clocks = Clocks(
-            self.clock,
-            self.time_of_day,
-            lambda: store.members,
-            replicas=lambda: [one.id for one in store.members.values() if one.replica],
-        )
-        # The pump calls the snapshots and the reports, which are constructed with the
-        # pump.  The lambdas look those two up when they are called.
+        self.network, self.store, self.log = network, self.data.store, self.data.log
+        self._attach_raft()
+        self._attach_reports_and_calls()
+        self._attach_elections()
+        self._attach_members()
+        self._attach_health()
+        self._attach_watches_and_leases()
+        self._attach_backups()
+        self._attach_storage()
+
+    def _attach_raft(self) -> None:
+        node_id = self.identity.node_id
+        self.capabilities = Capabilities(node_id, self.store, self.network.versions)
+        self.clocks = Clocks(self.clock, self.time_of_day, self.members)
+        self.disk = DiskHealth(self.data, self.settings)
         self.pump = Pump(
             clock=self.clock,
             random=self.random,
-            node_id=self.identity.node_id,
+            node_id=node_id,
             session=self.random.getrandbits(64),
             data=self.data,
             settings=self.settings,
-            outbox=Outbox(self.clock, network),
+            outbox=Outbox(self.clock, self.network),
             stop=self.stop,
             time_of_day=self.clocks.now,
-            apply_change=self._apply_change,
-            install=lambda snapshot: self.snapshots.install(snapshot),
-            send_snapshot=lambda message: self.snapshots.send(message),
-            full_voters=lambda: self.reports.full_voters(),
             check=self.capabilities.check,
             health=self.health,
+            disk=self.disk,
         )
-        self.failover = Failover(self.pump, self.clock, self.random)
-        self.watches = Watches(
-            store,
-            self.clock,
-            self.settings.progress_seconds,
-            pool=SharedPool(self.settings.max_watches),
-            max_cached_bytes=self.settings.revision_cache_bytes,
-        )
-        self.backups = Backups(store, self.clocks.now, self.pump.disk.scratch_room)
+        self.raft, self.requests = self.pump.raft, self.pump.requests
+
+    # These calls are laid out by hand, so that a group fits on one screen.  Each names
+    # first what the part uses of the whole member, and then the parts that it needs.
+    # fmt: off
+
+    def _attach_reports_and_calls(self) -> None:
+        clock, settings, store, raft = self.clock, self.settings, self.store, self.raft
         self.reports = Reports(
-            self.pump,
-            lambda: list(network.connected()),
-            self._diverged,
+            clock, settings, store, self.log, raft, self.health, self.disk,
+            self.pump.writer, self.network.connected, self._diverged,
             access_digest=self.access_digest,
-            backup=lambda: self.backup_progress.report(),
-            history=lambda: self.history_space.report(),
         )
-        self.history_space = HistorySpace(self.pump, self.reports.latest)
-        self.backup_progress = BackupProgress(self.pump, self.reports.latest)
-        if self.backup_destination is not None:
-            # It has its own `Backups`, so that it and clients never refuse each other.
-            self._shipper = BackupShipper(
-                self.pump,
-                Backups(store, self.clocks.now),
-                self.backup_destination,
-                self.backup_progress,
-                lambda: self.capabilities.has(HISTORIES_VERSION),
-            )
-        self.working_time = WorkingTime(self.clock, self.settings.election_timeout)
+        self.leader_calls = LeaderCalls(
+            clock, settings, raft, self.health,
+            self.pump.session, self.pump.timeout_error, self.network,
+        )
+
+    def _attach_elections(self) -> None:
+        clock, settings, store, raft = self.clock, self.settings, self.store, self.raft
+        network = self.network
+        self.failover = Failover(
+            clock, self.random, settings, raft, self.health, self.pump.election_timer
+        )
+        self.working_time = WorkingTime(clock, settings.election_timeout)
         self.priorities = Priorities(
-            self.pump, self.reports, network.send_reports, self.working_time
+            clock, settings, store, raft,
+            self.reports, network.send_reports, self.working_time,
         )
         self.leadership = Leadership(
-            self.pump,
-            self.reports,
-            network.connected,
-            self.priorities,
+            clock, settings, store, raft, self.health, self.disk,
+            self.reports, network.connected, self.priorities,
             network.round_trip_seconds,
         )
-        self.leader_calls = LeaderCalls(self.pump, network)
-        self.membership = Membership(
-            self.identity,
-            store,
-            network,
-            self.capabilities,
-            self._removed,
-            self.moves,
-            self.pump,
-            self.leadership,
-        )
-        self.snapshots = Snapshots(
-            store,
-            network,
-            self.membership.replaced,
-            self.pump,
-            self.reports.store_bytes,
-        )
+
+    def _attach_members(self) -> None:
+        clock, settings, store, raft = self.clock, self.settings, self.store, self.raft
+        network, requests, pump = self.network, self.requests, self.pump
+        starts = PeerStarts(self.log, self.fail)
+        self.admission = Admission(self.identity, store, starts)
+        self._lost_members = LostMembers(clock, self.read_lost)
+        self.refused_members = RefusedMembers(store, raft, network.connected)
         self.other_clusters = OtherClusters(
-            self.pump, network.connected, self.listed, self.note_held_back
+            clock, store, raft, self.health,
+            network.connected, self.listed, self.note_held_back,
         )
-        self.refused_members = RefusedMembers(self.pump, network.connected)
+        self.membership = Membership(
+            self.identity, store, clock, raft, requests, pump.halt,
+            network, self.capabilities, self._removed, self.moves, self.leadership,
+        )
+        self.upkeep = MemberUpkeep(
+            settings, store, raft, self.disk, pump.gate, pump.writer, requests.write,
+            self.membership, self.admission, self.reports, self.forget_moves,
+        )
         self.replacements = Replacements(
-            self.membership,
-            self.admission,
-            self.reports,
-            self.refused_members,
-            lambda url: network.who_asks(url),
-            self.note_replaced,
+            self.clocks.now, settings, raft, self.health,
+            self.membership, self.admission, self.reports, self.refused_members,
+            network.who_asks, self.note_replaced,
         )
+        self.promotions = Promotions(
+            requests.read_barrier, self.membership, self.upkeep, self.leader_calls
+        )
+        self.leader_calls.promote = self.promotions.serve
+        self._initial_accounts = InitialAccounts(
+            clock, store, raft, requests, self.fail, self.initial_users
+        )
+
+    def _attach_health(self) -> None:
+        clock, settings, store, raft = self.clock, self.settings, self.store, self.raft
+        network, pump = self.network, self.pump
         self.monitor = HealthMonitor(
-            self.health,
-            self.pump,
-            self.reports,
-            lambda: self.membership.is_leaving,
-            self._start_working_time,
+            clock, settings, store, raft, self.health, self.disk, pump.gate,
+            pump.writer, self.requests.read_barrier, self.data,
+            self.membership.is_leaving, self._start_working_time,
             refused_by=self.admission.refused_by,
             why_held_back=self.other_clusters.why_held_back,
         )
-        self.lease_expiry = LeaseExpiry(
-            store, self.clock, self.pump.write, time=self.working_time
-        )
-        self.upkeep = MemberUpkeep(
-            self.pump,
-            self.membership,
-            self.admission,
-            self.reports,
-            self.forget_moves,
-        )
-        self.promotions = Promotions(self.membership, self.upkeep, self.leader_calls)
-        self.leader_calls.promote = self.promotions.serve
         self.no_leader_log = NoLeaderLog(
-            self.pump,
-            self.membership.voters,
-            network.connected,
-            network.connected_from,
+            clock, settings, raft, pump.core_log,
+            self.membership.voters, network.connected, network.connected_from,
             self.identity.url,
         )
-        self._observers = (
+        self._status_sources = StatusSources(
+            settings, store, self.log, raft, self.health, self.disk, pump.gate
+        )
+
+    def _attach_watches_and_leases(self) -> None:
+        self.watches = Watches(
+            self.store, self.clock, self.settings.progress_seconds,
+            pool=SharedPool(self.settings.max_watches),
+            max_cached_bytes=self.settings.revision_cache_bytes,
+        )
+        self.lease_expiry = LeaseExpiry(
+            self.store, self.clock, self.requests.write, time=self.working_time
+        )
+
+    def _attach_backups(self) -> None:
+        clock, settings, store, raft = self.clock, self.settings, self.store, self.raft
+        now = self.clocks.now
+        self.backups = Backups(store, now, self.disk.scratch_room)
+        self.backup_progress = BackupProgress(
+            clock, settings, store, raft, self.reports.latest
+        )
+        if self.backup_destination is not None:
+            # It has its own `Backups`, so that it and clients never refuse each other.
+            self._shipper = BackupShipper(
+                clock, now, self.random, settings, store, self.log, raft, self.health,
+                self.requests.read_barrier, Backups(store, now),
+                self.backup_destination, self.backup_progress,
+                lambda: self.capabilities.has(HISTORIES_VERSION),
+            )
+
+    def _attach_storage(self) -> None:
+        clock, settings, store, raft = self.clock, self.settings, self.store, self.raft
+        network, pump, disk = self.network, self.pump, self.disk
+        self.snapshots = Snapshots(
+            clock, store, self.log, raft, disk, pump.receive, pump.proposals,
+            network, self.membership.replaced, self.reports.store_bytes,
+        )
+        self.history_space = HistorySpace(
+            clock, settings, store, raft, disk, pump.gate, self.reports.latest
+        )
+        self._compaction = Compaction(
+            clock, self.clocks.now, settings, store, self.log, raft, disk, pump.gate,
+            pump.writer, pump.log_bound, self.requests.write, self.fail,
+            network.connected, self.backup_progress.shipped_index,
+            space=self.history_space, is_watched=self.watches.need_compacted_history,
+        )
+
+    # fmt: on
+
+    def _observers(self) -> Sequence[RaftObserver]:
+        """The parts that the pump tells of its events, in that order."""
+        return (
             # First, since the others act on the conditions that it finds.
             self.monitor,
             self.admission,
@@ -370,28 +409,28 @@ class Node(PumpObserver):
             self.leader_calls,
             self.no_leader_log,
             self.other_clusters,
-            InitialAccounts(self.pump, store, self.initial_users),
+            self._initial_accounts,
             self.backup_progress,
             *([] if self._shipper is None else [self._shipper]),
             self,
             # After the watches, which may need the history that it discards.
-            Compaction(
-                self.pump,
-                network.connected,
-                self.backup_progress.shipped_index,
-                space=self.history_space,
-                is_watched=self.watches.need_compacted_history,
-            ),
+            self._compaction,
         )
 
     # Running.
 
     def start(self) -> None:
         """Start to take part in the cluster."""
-        self._term_at_start = self.pump.term
+        self._term_at_start = self.raft.term
         self._has_flushed_accounts = self.store.accounts.state.is_enabled
         self.membership.start()
-        self.pump.start(self._observers)
+        handlers = Handlers(
+            apply_change=self._apply_change,
+            install=self.snapshots.install,
+            send_snapshot=self.snapshots.send,
+            full_voters=self.reports.full_voters,
+        )
+        self.pump.start(handlers, self._observers())
         self.monitor.refresh()
 
     def set_client_url(self, url: str) -> None:
@@ -402,7 +441,7 @@ class Node(PumpObserver):
         # If this member has voted since its start, the cluster was without a leader,
         # and clients need time to renew their leases.  A new cluster also starts
         # without a leader, but has no leases.
-        has_voted = self.pump.term > self._term_at_start and self.pump.vote != NO_NODE
+        has_voted = self.raft.term > self._term_at_start and self.raft.vote != NO_NODE
         is_new = self._term_at_start <= 1
         had_leases = bool(self.store.leases.by_id) and not is_new
         self.working_time.start(after_outage=has_voted and had_leases)
@@ -448,7 +487,7 @@ class Node(PumpObserver):
         self.stop(why, 0)
 
     def _diverged(self, why: str) -> None:
-        if self.pump.running:
+        if self.raft.running:
             self._update_log_identity(diverged=True)
             self.pump.halt("this member's data has diverged from the others'")
             self.stop(why, 1)
@@ -480,19 +519,19 @@ class Node(PumpObserver):
     def write_together(self, commands: Sequence[Command]) -> Deferred[Outcome]:
         if self.health.ruled_out and (error := self.health.refusal(Ability.WRITE)):
             return fail(error)
-        return self.pump.write_together(commands)
+        return self.requests.write_together(commands)
 
     def write_for(self, command: Command, caller: Completion[Outcome]) -> None:
         if self.health.ruled_out and (error := self.health.refusal(Ability.WRITE)):
             caller.errback(error)
         else:
-            self.pump.write_for(command, caller)
+            self.requests.write_for(command, caller)
 
     def read_for(self, caller: Completion[None]) -> None:
         if self.health.ruled_out and (error := self._before_degraded_read()):
             caller.errback(error)
         else:
-            self.pump.read_for(caller)
+            self.requests.read_for(caller)
 
     def _before_degraded_read(self) -> Unavailable | None:
         """
@@ -529,11 +568,11 @@ class Node(PumpObserver):
             self.pump.write_commit_index()
 
     def term(self) -> int:
-        return self.pump.term
+        return self.raft.term
 
     def position(self) -> Position:
-        store, pump = self.store, self.pump
-        return Position(store.cluster_id, pump.node_id, store.revision, pump.term)
+        store, raft = self.store, self.raft
+        return Position(store.cluster_id, raft.node_id, store.revision, raft.term)
 
     def new_lease_id(self) -> int:
         return self.random.getrandbits(63) or 1
@@ -544,7 +583,7 @@ class Node(PumpObserver):
     def watch(
         self, selection: Selection, since: int | None, listener: WatchListener
     ) -> Watch:
-        if not self.pump.running:
+        if not self.raft.running:
             raise Stopping(hint="Watch another member.")
         self.health.require(Ability.WATCH)
         return self.watches.watch(selection, since, listener)
@@ -602,7 +641,7 @@ class Node(PumpObserver):
         return node_id in self.membership.promoted
 
     def quota_bytes(self) -> int:
-        usable = self.pump.disk.usable_bytes
+        usable = self.disk.usable_bytes
         return 0 if usable is None else self.store.size_bytes + usable
 
     def is_full(self) -> bool:
@@ -613,7 +652,7 @@ class Node(PumpObserver):
         return self.leadership.transfer_on_request(to)
 
     def agreed_time(self) -> float:
-        return self.pump.time_of_day()
+        return self.clocks.now()
 
     def status(self) -> NodeStatus:
         warnings = chain(
@@ -629,14 +668,15 @@ class Node(PumpObserver):
             self.history_space.warnings(),
             self.more_warnings(),
         )
-        status = node_status(self.pump, self.reports, warnings)
+        status = node_status(self._status_sources, self.reports, warnings)
         return evolve(
             status, alarms=self.alarms(), backup=self.backup_progress.status()
         )
 
     def alarms(self) -> list[str]:
         """Describe each fault of this member or cluster that needs an operator."""
-        return [*alarms(self.pump, self.reports), *self.replacements.alarms()]
+        own = alarms(self._status_sources, self.reports)
+        return [*own, *self.replacements.alarms()]
 
     def pools(self) -> Mapping[Limit, PoolUse]:
         return {
@@ -696,13 +736,15 @@ class Node(PumpObserver):
         """
         return evolve(
             self.reports.own(),
+            backup=self.backup_progress.report(),
+            history=self.history_space.report(),
             time_ms=time_ms_of(self.time_of_day()),
             chosen_term=self.priorities.chosen_term(),
         )
 
     def report_received(self, sender: int, report: MemberReport) -> None:
         """Record the report in which the member `sender` describes its state."""
-        if self.pump.running:
+        if self.raft.running:
             self.reports.received(sender, report)
             self.refused_members.reported(sender, report)
             self.priorities.received(sender, report)
@@ -738,7 +780,7 @@ class Node(PumpObserver):
 
     def unreachable(self, node_id: int) -> None:
         """Note that messages to the member `node_id` may have been lost."""
-        self.pump.report_unreachable(node_id)
+        self.raft.report_unreachable(node_id)
 
     def refused(self, node_id: int, refusal: Refusal) -> None:
         """
@@ -784,7 +826,8 @@ class Node(PumpObserver):
         those of the others.
         """
         for node_id in self.network.receiving_from():
-            self.pump.report_heard(node_id)
+            if self.health.allows(Ability.REPLICATE):
+                self.raft.report_heard(node_id)
         if refusal := self.health.refusal(Ability.WATCH):
             self.watches.end_all(refusal)
         patience = WATCH_PATIENCE * self.settings.election_timeout
@@ -796,18 +839,17 @@ class Node(PumpObserver):
         self._flush_accounts()
 
     def _tick_leases(self) -> None:
-        pump = self.pump
+        raft = self.raft
         # Nobody can renew a lease while the only member refuses all writes.
         is_serving = self.health.allows(Ability.WRITE) or len(self.store.members) > 1
-        is_leading = pump.leading and is_serving
+        is_leading = raft.leading and is_serving
         self.working_time.ticked(
             is_leading=is_leading,
-            hears_leader=pump.hears_leader,
-            has_unapplied=pump.raw_node.raft.log.last_index()
-            > self.store.applied_index,
+            hears_leader=raft.hears_leader,
+            has_unapplied=raft.core.log.last_index() > self.store.applied_index,
             is_applying=self.store.is_preparing,
         )
-        self.lease_expiry.ticked(pump.term if is_leading else None)
+        self.lease_expiry.ticked(raft.term if is_leading else None)
 
     def _flush_accounts(self) -> None:
         """
@@ -819,7 +861,7 @@ class Node(PumpObserver):
         """
         is_enabled = self.store.accounts.state.is_enabled
         if is_enabled and not self._has_flushed_accounts:
-            if not self.pump.disk.has_reserve():
+            if not self.disk.has_reserve():
                 return  # a flush that runs out of space ends the process
             self.store.engine.begin_flush()
         self._has_flushed_accounts = is_enabled
@@ -833,7 +875,7 @@ class Node(PumpObserver):
         identity = self.log.identity
         if identity is None or not identity.is_format_1 or self.is_full():
             return
-        if self.pump.running and self.store.known_version >= LOG_FORMATS[2]:
+        if self.raft.running and self.store.known_version >= LOG_FORMATS[2]:
             self._update_log_identity(is_format_1=False)
 
     def applied(self, entries: int, commands: int) -> None:

@@ -4,8 +4,8 @@ The pump: runs one Raft group.
 ::
 
     peers --messages--> |            | --messages--> peers
-    callers --writes--> |    core    | --appends---> LogWriter --> log
-    callers --reads---> |            | --applies---> Applier --> store
+    Requests --writes-> |    core    | --appends---> LogWriter --> log
+    Requests --reads--> |            | --applies---> Applier --> store
     clock --ticks-----> |            | <-responses-- both
 
 Requests made during one turn of the reactor wait for its end.  Then writes are
@@ -26,21 +26,15 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Final
 
-from attrs import define, field
-from twisted.internet.defer import Deferred, fail
+from attrs import define, field, frozen
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.database import (
-    Completion,
-    DatabaseError,
-    Stopping,
-    TooLong,
     Unavailable,
 )
 from kvdb.former_names import keep_former_names
@@ -51,13 +45,14 @@ from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.outbox import Outbox
 from kvdb.node.overdue_reads import OverdueReads
 from kvdb.node.raft_logger import NodeRaftLogger
+from kvdb.node.raft_state import RaftControl, RaftObserver
 from kvdb.node.reads import Reads
+from kvdb.node.requests import Requests
 from kvdb.node.settings import NodeSettings
 from kvdb.node.storage.applier import Applier
 from kvdb.node.storage.log_and_store import LogAndStore
 from kvdb.node.storage.log_bound import LogBound
 from kvdb.node.storage.log_writer import LogWriter
-from kvdb.node.timestamps import time_ms_of
 from kvdb.node.writes.batching import Batching
 from kvdb.node.writes.forwarded_proposals import ForwardedProposals
 from kvdb.node.writes.proposals import Proposals
@@ -73,27 +68,16 @@ from kvdb.raft.messages import (
     Message,
     MessageType,
     Ready,
-    Role,
     Snapshot,
     SoftState,
 )
 from kvdb.raft.rawnode import RawNode
-from kvdb.raft.status import Status
 from kvdb.raft.step import Config
-from kvdb.store.codecs.command_codec import encode_command
 from kvdb.store.commands import (
     Command,
-    EndLease,
-    Outcome,
-    Put,
-    may_be_long,
-    value_bytes,
 )
-from kvdb.store.limits import NEVER_TOO_LONG, excess_of
 from kvdb.store.store import Settled, Store
-from kvdb.telemetry.limits import Limit
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
-from kvdb.wal.log import WriteAheadLog
 
 MAX_APPEND_BYTES: Final = 1 << 20
 """The most bytes of entries that the leader puts into one append message."""
@@ -119,36 +103,24 @@ MAX_READYS_PER_TURN: Final = 16
 """The most batches of the Raft core's output (`Ready`) that a member processes in a row
 before it lets the reactor handle other events."""
 
-MISSED_HEARTBEATS: Final = 3
-"""The number of heartbeats that a follower may miss and still count as being in contact
-with its leader."""
 
-
-class PumpObserver:
+@frozen(kw_only=True)
+class Handlers:
     """
-    Base class of the parts of a node that react to the events of its Raft loop
-    (`Pump`): timer ticks, leader changes and applied entries.  Each method does nothing
-    unless a subclass overrides it.
+    The work that the pump leaves to other parts of the node.
+
+    @ivar apply_change: applies a membership entry, and returns its outcome with the
+        proposer's session and the proposal's sequence number.
+    @ivar install: replaces the store with a snapshot that was received.
+    @ivar send_snapshot: streams the store to the receiver of a snapshot message.
+    @ivar full_voters: returns the other voters whose disks are full, if no majority can
+        commit without them.
     """
 
-    __slots__ = ()
-
-    def ticked(self) -> None:
-        """Called at every tick of the node's timer (`NodeSettings.tick`)."""
-
-    def leader_changed(self) -> None:
-        """Called when the known leader or this member's Raft role has changed."""
-
-    def applied(self, entries: int, commands: int) -> None:
-        """
-        Called after a batch of committed log entries was applied to the store.
-
-        @param entries: the number of entries in the batch.
-        @param commands: the number of commands in those entries.
-        """
-
-    def halted(self, why: str) -> None:
-        """Called when the Raft loop has stopped for good, with the reason."""
+    apply_change: Callable[[Entry], Settled]
+    install: Callable[[Snapshot], None]
+    send_snapshot: Callable[[Message], None]
+    full_voters: Callable[[], Sequence[int]]
 
 
 @define(slots=True, eq=False, kw_only=True)
@@ -157,23 +129,22 @@ class Pump:
     The event loop of one member: feeds requests, messages and ticks to the Raft core,
     and passes the core's output to the log, the store and the other members.
 
+    Only the node that owns it calls it.  The node's other parts get those of its
+    attributes that they use.
+
     @ivar session: a random number that identifies this run of this member's process.
     @ivar stop: called with the reason and the exit status when the node must stop.
     @ivar time_of_day: returns the seconds since the epoch, which each write records.
-    @ivar apply_change: applies a membership entry, and returns its outcome with the
-        proposer's `session` and the proposal's sequence number.
-    @ivar install: replaces the store with a snapshot that was received.
-    @ivar send_snapshot: streams the store to the receiver of a snapshot message.
     @ivar check: raises `DatabaseError` for a command that some member's release may be
         unable to apply.
-    @ivar full_voters: returns the other voters whose disks are full, if no majority can
-        commit without them.
     @ivar health: what is wrong with this member, such as a full disk, and what it
         therefore must not do.
+    @ivar disk: measures free space, and notices a disk that does not respond.
+    @ivar raft: the state of the Raft core, and the commands for it.
+    @ivar requests: takes writes and read barriers.
     @ivar writer: writes entries to the log; the Raft core calls it the append thread.
     @ivar applier: applies entries to the store; the Raft core calls it the apply
         thread.
-    @ivar disk: measures free space, and notices a disk that does not respond.
     @ivar leader_changes: how often this member has seen a different member become
         leader.
     @ivar error: the error that has stopped the node, if any.
@@ -188,40 +159,36 @@ class Pump:
     outbox: Outbox
     stop: Callable[[str, int], None]
     time_of_day: Callable[[], float]
-    apply_change: Callable[[Entry], Settled]
-    install: Callable[[Snapshot], None]
-    send_snapshot: Callable[[Message], None]
     check: Callable[[Command], None]
-    full_voters: Callable[[], Sequence[int]]
     health: Health
+    disk: DiskHealth
     core_log: NodeRaftLogger = field(factory=NodeRaftLogger)
     store: Store = field(init=False)
-    log: WriteAheadLog = field(init=False)
     raw_node: RawNode = field(init=False)
+    raft: RaftControl = field(init=False)
+    requests: Requests = field(init=False)
     proposals: Proposals = field(init=False)
     forwarded: ForwardedProposals = field(init=False)
     reads: Reads = field(init=False)
     writer: LogWriter = field(init=False)
     applier: Applier = field(init=False)
-    disk: DiskHealth = field(init=False)
     log_bound: LogBound = field(init=False)
     gate: WriteGate = field(init=False)
     batching: Batching = field(init=False)
     election_timer: ElectionTimer = field(init=False)
-    running: bool = False
     leader_changes: int = 0
     error: BaseException | None = None
     _last_leader: int = NO_NODE
-    _admission: WriteAdmission = field(init=False)
     _overdue_reads: OverdueReads = field(init=False)
-    _observers: Sequence[PumpObserver] = field(init=False, default=())
+    _handlers: Handlers = field(init=False)
+    _observers: Sequence[RaftObserver] = field(init=False, default=())
     _on_applied: Sequence[Callable[[int, int], None]] = field(init=False)
     _advancing: bool = False
     _turn_call: IDelayedCall | None = None
     _ticking: LoopingCall | None = None
 
     def __attrs_post_init__(self) -> None:
-        self.store, self.log = self.data.store, self.data.log
+        self.store = self.data.store
         timeout = self.settings.request_timeout
         self.proposals = Proposals(
             self.session,
@@ -231,27 +198,24 @@ class Pump:
         )
         self.forwarded = ForwardedProposals(timeout)
         self.reads = Reads(self.session, timeout)
-        self.batching = Batching(self.clock, self.wake)
-        self.disk = DiskHealth(self.data, self.settings)
+        self.batching = Batching(self.clock, self._wake)
         warnings = RateLimitedLog(self.clock, log)
         self.log_bound = LogBound(self.data, self.settings, self.disk)
-        self.gate = WriteGate(
-            self.store, self.disk, self.log_bound, warnings, self.full_voters
-        )
+        self.gate = WriteGate(self.store, self.disk, self.log_bound, warnings)
         self.applier = Applier(
             self.store,
             self.proposals,
             self.reads,
             self.clock,
-            self.apply_change,
+            self._apply_change,
             self._sync_commit_index,
             self._deliver_responses,
             self._notify_applied,
         )
         self.writer = LogWriter(
-            self.log,
+            self.data.log,
             self._deliver_responses,
-            self.install,
+            self._install,
             self.fail,
             self.clock,
             slow_seconds=self.settings.election_timeout / 2,
@@ -259,7 +223,9 @@ class Pump:
             room=self.disk.room,
             takes_from_reserve=self.disk.takes_from_reserve,
         )
-        self._admission = WriteAdmission(
+        self.raw_node = RawNode(self._config(), self.data)
+        self.raft = RaftControl(self.raw_node, self.settings, self._wake)
+        admission = WriteAdmission(
             store=self.store,
             proposals=self.proposals,
             writer=self.writer,
@@ -267,9 +233,21 @@ class Pump:
             gate=self.gate,
             check_capability=self.check,
         )
-        self.raw_node = RawNode(self._config(), self.data)
-        self.election_timer = ElectionTimer(self.settings.election_ticks, self.term)
-        self._overdue_reads = OverdueReads(self.clock, self.raw_node, self.wake)
+        self.requests = Requests(
+            clock=self.clock,
+            time_of_day=self.time_of_day,
+            session=self.session,
+            raft=self.raft,
+            admission=admission,
+            gate=self.gate,
+            wake=self._wake,
+            proposals=self.proposals,
+            reads=self.reads,
+        )
+        self.election_timer = ElectionTimer(
+            self.settings.election_ticks, self.raft.term
+        )
+        self._overdue_reads = OverdueReads(self.clock, self.raw_node, self._wake)
 
     def _config(self) -> Config:
         return Config(
@@ -294,21 +272,21 @@ class Pump:
 
     # Running.
 
-    def start(self, observers: Sequence[PumpObserver]) -> None:
+    def start(self, handlers: Handlers, observers: Sequence[RaftObserver]) -> None:
         """
-        Start the timer that drives Raft, and start processing requests.
+        Start the timer that drives Raft, and start processing requests.  The arguments
+        are not given to the constructor, because their parts need `raft` or `requests`.
 
         @param observers: notified, in this order, of timer ticks, leader changes and
-            applied entries.  They are not passed to the constructor, because most of
-            them need this object in order to be constructed.
+            applied entries.
         """
-        self.running = True
-        self._observers = observers
+        self.raft.running = True
+        self._handlers, self._observers = handlers, observers
         # For speed, skip the observers that ignore `applied`, the most frequent event.
         self._on_applied = [
             one.applied
             for one in observers
-            if type(one).applied is not PumpObserver.applied
+            if type(one).applied is not RaftObserver.applied
         ]
         self.disk.check()
         self._ticking = LoopingCall(self._tick)
@@ -317,14 +295,14 @@ class Pump:
         core = self.raw_node.raft
         if core.tracker.is_singleton and core.promotable:
             self.raw_node.campaign()  # no other member could lead
-        self.wake()
+        self._wake()
 
     def halt(self, why: str) -> None:
         """
         Stop this member's Raft processing for good, and fail all waiting requests with
         the reason `why`.
         """
-        self.running = False
+        self.raft.running = False
         if self._ticking is not None and self._ticking.running:
             self._ticking.stop()
         if self._turn_call is not None:
@@ -336,30 +314,25 @@ class Pump:
         self.outbox.close()
         for observer in self._observers:
             observer.halted(why)
-        self.refuse_waiting(why)
-
-    def refuse_waiting(self, why: str) -> None:
-        """Fail all waiting reads and writes with the reason `why`, but keep running."""
-        self.proposals.refuse_all(Stopping(why))
-        self.reads.refuse_all(Stopping(why))
+        self.requests.refuse_waiting(why)
 
     def fail(self, failure: Failure) -> None:
         """
         Log a fatal error, stop this member's Raft processing, and have the process exit
         with status 1.
         """
-        if not self.running:
+        if not self.raft.running:
             return
         self.error = failure.value
-        why = log_fatal_error(failure, self.log.directory)
+        why = log_fatal_error(failure, self.data.log.directory)
         self.halt("the node has failed and is stopping")
         self.stop(why, 1)
 
-    def wake(self) -> None:
+    def _wake(self) -> None:
         """
         Schedule the processing of queued requests for the end of this reactor turn.
         """
-        if self._turn_call is None and self.running:
+        if self._turn_call is None and self.raft.running:
             self._turn_call = self.clock.callLater(0, self._turn)
 
     def _turn(self) -> None:
@@ -377,7 +350,7 @@ class Pump:
         identifies.  Without a leader nothing is sent: the reads ask again when a leader
         becomes known.
         """
-        if self.leader != NO_NODE:
+        if self.raft.leader != NO_NODE:
             self.raw_node.read_index(context)
 
     def _tick(self) -> None:
@@ -394,219 +367,35 @@ class Pump:
         self.disk.check()
         self.write_commit_index()
         self.disk.log_low_space(now)
-        self.gate.ticked(self.settings.tick)
+        self.gate.ticked(self.settings.tick, self._handlers.full_voters())
         counts = self.election_timer.counts_tick(
-            self.term,
-            has_leader=self.leader != NO_NODE,
+            self.raft.term,
+            has_leader=self.raft.leader != NO_NODE,
             is_voting=self.writer.is_voting,
         )
-        if counts and (self.may_campaign or self.leading):
+        if counts and (self.health.allows(Ability.CAMPAIGN) or self.raft.leading):
             # A member that could not write its vote must not campaign, so its election
             # timer does not advance.
             self.raw_node.tick()
-        self.proposals.expire(now, self._timeout_error())
+        self.proposals.expire(now, self.timeout_error())
         self.reads.ask_again(now, self._read_index, all_rounds=False)
-        self.reads.expire(now, self._timeout_error())
+        self.reads.expire(now, self.timeout_error())
         self.forwarded.expire(now)
         for observer in self._observers:
             observer.ticked()
-        self.wake()
+        self._wake()
 
-    # State.
-
-    def status(self) -> Status:
-        """
-        A copy of the Raft core's state: role, term, indexes and followers' progress.
-        """
-        return self.raw_node.status()
-
-    @property
-    def term(self) -> int:
-        """The Raft term that this member is in."""
-        return self.raw_node.raft.term
-
-    @property
-    def leading(self) -> bool:
-        """Whether this member is the leader, as far as it knows."""
-        return self.raw_node.raft.role is Role.LEADER
-
-    @property
-    def leader(self) -> int:
-        """
-        The id of the leader that this member knows, or `NO_NODE` if it knows none.
-        """
-        return self.raw_node.raft.leader
-
-    @property
-    def commit_index(self) -> int:
-        """The index of the last entry that this member knows to be committed."""
-        return self.raw_node.raft.log.committed
-
-    @property
-    def hears_leader(self) -> bool:
-        """Whether this member follows a leader whose last heartbeats have arrived."""
-        core = self.raw_node.raft
-        if core.leader in (NO_NODE, self.node_id):
-            return False
-        return (
-            core.election_elapsed <= MISSED_HEARTBEATS * self.settings.heartbeat_ticks
-        )
-
-    @property
-    def vote(self) -> int:
-        """The member that this one has voted for in the current term, if any."""
-        return self.raw_node.raft.vote
-
-    @property
-    def may_campaign(self) -> bool:
-        """
-        Whether this member is healthy enough to start an election.  It is not if its
-        disk hangs, for example.
-        """
-        return self.health.allows(Ability.CAMPAIGN)
-
-    @property
-    def full(self) -> Exception | None:
-        """
-        The error that says which disk of this member is too full for new data, or None
-        if there is enough free space.
-        """
-        return self.writer.full or self.disk.full
-
-    def _timeout_error(self) -> Unavailable:
-        return timeout_error(self.leader, self.store, self.writer, self.gate)
+    def timeout_error(self) -> Unavailable:
+        """The error for a request whose time runs out now, with the likely cause."""
+        return timeout_error(self.raft.leader, self.store, self.writer, self.gate)
 
     # Inputs.
-
-    def write_for(self, command: Command, caller: Completion[Outcome]) -> None:
-        """
-        Queue `command` as a proposal.  `caller` gets the outcome once the command is
-        applied on this member, or a `DatabaseError`.
-        """
-        try:
-            sequence = self._admission.admit(command, is_running=self.running)
-        except DatabaseError as error:
-            caller.errback(error)
-            return
-        if type(command) is EndLease:
-            command = self.gate.fit_to_space(command)
-        time_ms = time_ms_of(self.time_of_day())
-        data = encode_command(self.session, sequence, time_ms, command)
-        values = 0
-        if len(data) > NEVER_TOO_LONG:  # for speed, short commands skip this
-            values = value_bytes(command)
-            excess = excess_of(command, data)
-            if excess is not None:
-                caller.errback(TooLong(excess, limit=Limit.COMMAND_SIZE))
-                return
-        now = self.clock.seconds()
-        is_long = type(command) is not Put and may_be_long(command)
-        self.proposals.submit(
-            now, sequence, data, caller, is_long=is_long, value_bytes=values
-        )
-        self.wake()
-
-    def write(self, command: Command) -> Deferred[Outcome]:
-        """Propose `command`.  The result fires once this member has applied it."""
-        done: Deferred[Outcome] = Deferred()
-        self.write_for(command, done)
-        return done
-
-    def write_together(self, commands: Sequence[Command]) -> Deferred[Outcome]:
-        """Propose a few short `commands` in one entry; fires with the last outcome."""
-        time_ms = time_ms_of(self.time_of_day())
-        encoded = []
-        for command in commands:
-            try:
-                sequence = self._admission.admit(command, is_running=self.running)
-            except DatabaseError as error:
-                return fail(error)
-            encoded.append(encode_command(self.session, sequence, time_ms, command))
-        done: Deferred[Outcome] = Deferred()
-        self.proposals.submit(
-            self.clock.seconds(), sequence, encoded[-1], done, preceding=encoded[:-1]
-        )
-        self.wake()
-        return done
-
-    def write_if(
-        self, command: Command, check: Callable[[], None]
-    ) -> Deferred[Outcome]:
-        """
-        Propose a short `command` that may enter the log only while a condition holds.
-
-        @param check: called each time the command is about to be handed to a leader;
-            raises `DatabaseError` to withdraw it.
-        """
-        try:
-            sequence = self._admission.admit(command, is_running=self.running)
-        except DatabaseError as error:
-            return fail(error)
-        time_ms = time_ms_of(self.time_of_day())
-        data = encode_command(self.session, sequence, time_ms, command)
-
-        def renew() -> bytes:
-            check()
-            return data
-
-        done: Deferred[Outcome] = Deferred()
-        self.proposals.submit(self.clock.seconds(), sequence, data, done, renew=renew)
-        self.wake()
-        return done
-
-    def propose_change(
-        self, encode: Callable[[int, int, int], bytes]
-    ) -> Deferred[Outcome]:
-        """
-        Propose a membership change.
-
-        @param encode: returns the entry's data given the random id of this process, the
-            proposal's sequence number, and a time in milliseconds.  It is called again
-            just before the change is handed to a leader, and raises `DatabaseError` to
-            refuse the change.
-        """
-        done: Deferred[Outcome] = Deferred()
-        try:
-            sequence = self._admission.admit(None, is_running=self.running)
-        except DatabaseError as error:
-            return fail(error)
-        time_ms = time_ms_of(self.time_of_day())
-        renew = partial(encode, self.session, sequence, time_ms)
-        try:
-            data = renew()
-        except DatabaseError as error:
-            return fail(error)
-        self.proposals.submit(
-            self.clock.seconds(), sequence, data, done, EntryType.CONF_CHANGE_V2, renew
-        )
-        self.wake()
-        return done
-
-    def read_for(self, caller: Completion[None]) -> None:
-        """Notify `caller` once a read of the local store is linearizable."""
-        if not self.running:
-            caller.errback(Stopping())
-            return
-        try:
-            self.reads.submit(self.clock.seconds(), caller)
-        except Unavailable as error:
-            caller.errback(error)
-        else:
-            self.wake()
-
-    def read_barrier(self) -> Deferred[None]:
-        """
-        Return a Deferred that fires once a read of the local store is linearizable.
-        """
-        done: Deferred[None] = Deferred()
-        self.read_for(done)
-        return done
 
     def receive(self, messages: Sequence[Message]) -> None:
         """
         Pass Raft messages from another member to the core, and process its output.
         """
-        if not self.running:
+        if not self.raft.running:
             return
         if self.health.ruled_out and not self.health.allows(Ability.REPLICATE):
             return  # entries or votes acknowledged now would not survive a restart
@@ -623,7 +412,7 @@ class Pump:
             # A proposal is valid only for the leader of the term that it names.  Its
             # proposer queues it again after a later term begins, so accepting it in
             # another term could apply it twice.
-            if self.leading and message.term == self.raw_node.raft.term:
+            if self.raft.leading and message.term == self.raw_node.raft.term:
                 self.outbox.note_waiting_clients(message.from_)
                 self.forwarded.keep(self.raw_node.raft.term)
                 self.forwarded.hold(
@@ -659,68 +448,28 @@ class Pump:
     def connected(self, node: int) -> None:
         """Note that messages to the member `node` use a new connection from now on."""
         self.outbox.reconnected()
-        if self.running and node == self._last_leader:
+        if self.raft.running and node == self._last_leader:
             # Proposals forwarded on the old connection have arrived or are lost, so
             # they must not use up the window any longer.
             self.proposals.open_window()
-            self.wake()
+            self._wake()
 
     def has_room(self, node: int) -> None:
         """
         Resume forwarding queued proposals if `node` is the leader.  Called when the
         connection to `node` accepts data again after its send buffer was full.
         """
-        if node == self.leader and self.proposals.queued_bytes:
-            self.wake()
-
-    def report_unreachable(self, node: int) -> None:
-        """
-        Notify the Raft core that recent messages to the member `node` may be lost.
-        """
-        if self.running:
-            self.raw_node.report_unreachable(node)
-            self.wake()
-
-    def report_heard(self, node: int) -> None:
-        """Notify the Raft core that part of a long message from `node` has arrived."""
-        if self.running and self.health.allows(Ability.REPLICATE):
-            self.raw_node.report_heard(node)
-            self.wake()
-
-    def report_snapshot(self, node: int, ok: bool) -> None:
-        """Notify the Raft core whether the snapshot sent to `node` has arrived."""
-        if self.running:
-            self.raw_node.report_snapshot(node, ok)
-            self.wake()
-
-    def transfer_leadership(self, to: int) -> None:
-        """Ask the leader, which may be this member, to transfer leadership to `to`."""
-        self.raw_node.transfer_leadership(to)
-        self.wake()
-
-    def step_down(self) -> None:
-        """Make this member stop leading at once, without waiting for a successor."""
-        self.raw_node.step_down()
-        self.wake()
+        if node == self.raft.leader and self.proposals.queued_bytes:
+            self._wake()
 
     def write_commit_index(self) -> None:
         """Write the commit index to the log, so that a restart replays up to it."""
         # A write to a hung disk could block the reactor.
-        if self.running and not self.disk.stalled_for:
+        if self.raft.running and not self.disk.stalled_for:
             try:
                 self.writer.write_commit_index()
             except Exception:
                 self.fail(Failure())
-
-    def forget_leader(self) -> None:
-        """Make this member forget its leader, so that it grants pre-votes at once."""
-        self.raw_node.forget_leader()
-        self.wake()
-
-    def campaign(self) -> None:
-        """Start an election, beginning with pre-votes."""
-        self.raw_node.campaign()
-        self.wake()
 
     # Processing.
 
@@ -737,11 +486,11 @@ class Pump:
                     break
                 self._process_ready(raw_node.ready())
             else:
-                self.wake()
+                self._wake()
             if applier.queue and self._can_apply():
                 applier.apply_slice()
                 if (applier.queue and self._can_apply()) or raw_node.has_ready():
-                    self.wake()
+                    self._wake()
         finally:
             self._advancing = False
 
@@ -758,6 +507,12 @@ class Pump:
         snapshot = self.raw_node.raft.log.unstable.snapshot
         return snapshot is None or snapshot.index <= self.store.applied_index
 
+    def _apply_change(self, entry: Entry) -> Settled:
+        return self._handlers.apply_change(entry)
+
+    def _install(self, snapshot: Snapshot) -> None:
+        self._handlers.install(snapshot)
+
     def _sync_commit_index(self) -> None:
         self.writer.remember()
 
@@ -772,14 +527,14 @@ class Pump:
         if not self._advancing:  # otherwise the running call will see the output
             self._advance()
         if self.proposals.queued_bytes or self.forwarded.size_bytes:
-            self.wake()  # the event may have lifted what held the proposals back
+            self._wake()  # the event may have lifted what held the proposals back
 
     def _propose_all(self) -> None:
         """Hand the queued proposals to the Raft core, or forward them to the leader."""
-        if self.leader == NO_NODE:
+        if self.raft.leader == NO_NODE:
             return
         core = self.raw_node.raft
-        if self.leading:
+        if self.raft.leading:
             self.forwarded.keep(core.term)
         else:
             self.forwarded.clear()
@@ -787,9 +542,9 @@ class Pump:
         # The allowance runs out while the storage engine is behind with its flushes.
         if not waiting_bytes or self.gate.allowance <= 0:
             return
-        if self.leading and self.batching.should_wait(core.log, waiting_bytes):
+        if self.raft.leading and self.batching.should_wait(core.log, waiting_bytes):
             return
-        if self.leading:
+        if self.raft.leading:
             self.forwarded.offer(self._propose)
             self.proposals.offer(self._propose, core.term)
             self.batching.proposed(core.log.last_index())
@@ -803,7 +558,7 @@ class Pump:
         if self.log_bound.holds_proposals(core.log):
             raise ProposalDropped  # they stay queued, and each tick offers them again
         if (
-            self.leading
+            self.raft.leading
             and entries[0].type is not EntryType.NORMAL
             and core.pending_conf_index > core.log.applied
         ):
@@ -844,7 +599,7 @@ class Pump:
             elif message.type is MessageType.VOTE:
                 campaign.append(message)
             elif message.type is MessageType.SNAP:
-                self.send_snapshot(message)
+                self._handlers.send_snapshot(message)
             else:
                 outgoing.setdefault(message.to, []).append(message)
         # Followers write while the leader's own disk does (thesis, section 10.2.1).
@@ -858,12 +613,12 @@ class Pump:
                 self.writer.submit(message, ready.must_sync)
             else:
                 self.applier.submit(message)
-        if self.raw_node.raft.read_only.pending and self.running:
+        if self.raw_node.raft.read_only.pending and self.raft.running:
             self._overdue_reads.watch()
         for state in ready.read_states:
             self.reads.confirm(state)
         if ready.read_states and self.reads.can_ask:
-            self.wake()  # reads that waited for a free round can ask the leader now
+            self._wake()  # reads that waited for a free round can ask the leader now
         if self.reads.confirmed:
             self.applier.release_reads()
 
@@ -881,7 +636,7 @@ class Pump:
             self.leader_changes += 1
         # The previous leader will not respond to the read requests that it still held.
         self.reads.ask_again(self.clock.seconds(), self._read_index, all_rounds=True)
-        if not self.leading:
+        if not self.raft.leading:
             self.batching.stop()
         for observer in self._observers:
             observer.leader_changed()
@@ -891,7 +646,7 @@ class Pump:
         Deliver Raft messages that were held back until entries were written to the log
         or applied.  Each goes to this member's own Raft core or to a peer.
         """
-        if not self.running:
+        if not self.raft.running:
             return
         outgoing: dict[int, list[Message]] = {}
         for message in responses:

@@ -6,21 +6,39 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from attrs import evolve
+from attrs import evolve, frozen
 
 from kvdb.common.version import __version__
 from kvdb.database import MemberStatus, NodeStatus
-from kvdb.health import Condition, from_bits
+from kvdb.health import Condition, Health, from_bits
 from kvdb.node.explanations import NOT_ADDED
+from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.reports import Reports, own_role
-from kvdb.node.pump import Pump
+from kvdb.node.raft_state import RaftState
+from kvdb.node.settings import NodeSettings
+from kvdb.node.writes.write_gate import WriteGate
 from kvdb.raft.messages import NO_NODE
 from kvdb.raft.status import Status
 from kvdb.store.commands import Member
+from kvdb.store.store import Store
+from kvdb.wal.log import WriteAheadLog
+
+
+@frozen
+class StatusSources:
+    """The parts of this member from which its status is read."""
+
+    settings: NodeSettings
+    store: Store
+    log: WriteAheadLog
+    raft: RaftState
+    health: Health
+    disk: DiskHealth
+    gate: WriteGate
 
 
 def node_status(
-    pump: Pump, reports: Reports, more_warnings: Iterable[str]
+    own: StatusSources, reports: Reports, more_warnings: Iterable[str]
 ) -> NodeStatus:
     """
     Assemble the status that a member shows of itself and its cluster.
@@ -28,14 +46,14 @@ def node_status(
     @param reports: the last reports of the other members.
     @param more_warnings: warnings to add to those that this module finds.
     """
-    core = pump.status()
-    store = pump.store
-    log = pump.log
+    core = own.raft.status()
+    store = own.store
+    log = own.log
     leader = None if core.leader == NO_NODE else core.leader
     members = sorted(store.members.values(), key=lambda member: member.id)
     used = {*store.members, *store.removed}
     return NodeStatus(
-        id=pump.node_id,
+        id=own.raft.node_id,
         cluster_id=f"{store.cluster_id:016x}",
         role=own_role(core),
         leader=leader,
@@ -47,21 +65,21 @@ def node_status(
         log_bytes=log.size_bytes,
         store_bytes=store.size_bytes,
         version=__version__,
-        members=[_member_status(pump, core, reports, member) for member in members],
-        alarms=list(alarms(pump, reports)),
-        warnings=[*_warnings(pump, reports), *more_warnings],
-        sync_interval=pump.settings.sync_interval,
+        members=[_member_status(own, core, reports, member) for member in members],
+        alarms=list(alarms(own, reports)),
+        warnings=[*_warnings(own, reports), *more_warnings],
+        sync_interval=own.settings.sync_interval,
         free_member_id=min(set(range(1, len(used) + 2)) - used),
-        conditions=pump.health.names(),
-        memory_mib=pump.settings.memory_mib,
-        memory_source=pump.settings.memory_source,
+        conditions=own.health.names(),
+        memory_mib=own.settings.memory_mib,
+        memory_source=own.settings.memory_source,
     )
 
 
 def _member_status(
-    pump: Pump, core: Status, reports: Reports, member: Member
+    own: StatusSources, core: Status, reports: Reports, member: Member
 ) -> MemberStatus:
-    is_own = member.id == pump.node_id
+    is_own = member.id == own.raft.node_id
     found = reports.latest(member.id)
     if is_own:
         role = own_role(core)
@@ -69,7 +87,7 @@ def _member_status(
         role = "leader"
     elif member.id in core.learners:
         role = "learner"
-    elif pump.leading:
+    elif own.raft.leading:
         role = "follower"
     else:
         # Two leaders are of different terms; the later one was handled above.
@@ -114,35 +132,35 @@ def _member_status(
     )
 
 
-def alarms(pump: Pump, reports: Reports) -> Iterator[str]:
+def alarms(own: StatusSources, reports: Reports) -> Iterator[str]:
     """
     Yield a sentence for each fault of this member or cluster that needs an operator.
     """
     yield from reports.alarms
-    yield from pump.health.alarms()
+    yield from own.health.alarms()
     # A write may find the disk full before the next tick reports that as a condition.
-    is_full = pump.health.conditions.keys() & {Condition.NO_SPACE, Condition.DISK_FULL}
-    if not is_full and (low := pump.disk.low_space()) is not None:
+    is_full = own.health.conditions.keys() & {Condition.NO_SPACE, Condition.DISK_FULL}
+    if not is_full and (low := own.disk.low_space()) is not None:
         yield low
-    if pump.store.alarms.active:
+    if own.store.alarms.active:
         yield (
             "a client has activated an alarm, so no key can be set: free some space,"
             " then deactivate it with etcdctl alarm disarm"
         )
 
 
-def _warnings(pump: Pump, reports: Reports) -> Iterator[str]:
-    if not pump.store.members:
+def _warnings(own: StatusSources, reports: Reports) -> Iterator[str]:
+    if not own.store.members:
         yield NOT_ADDED
-    if pump.gate.why_slow:
-        yield pump.gate.why_slow
-    voters = len(pump.status().voters)
+    if own.gate.why_slow:
+        yield own.gate.why_slow
+    voters = len(own.raft.status().voters)
     if voters > 0 and voters % 2 == 0:
         yield (
             f"a cluster of {voters} voters tolerates no more failures than one of"
             f" {voters - 1}: add a member, or remove one"
         )
-    interval = pump.settings.sync_interval
+    interval = own.settings.sync_interval
     if interval:
         yield (
             f"writes are acknowledged up to {1000 * interval:.0f} ms before they are"
@@ -152,7 +170,7 @@ def _warnings(pump: Pump, reports: Reports) -> Iterator[str]:
         )
     others = [
         member
-        for member in sorted(pump.store.members)
+        for member in sorted(own.store.members)
         if (found := reports.latest(member)) is not None
         and found[1].syncs_first != (not interval)
     ]
@@ -161,21 +179,21 @@ def _warnings(pump: Pump, reports: Reports) -> Iterator[str]:
             f"this member and {', '.join(map(str, others))} have different sync modes:"
             " set the same --sync-interval on all members"
         )
-    yield from _access_warnings(pump, reports)
-    yield from _option_warnings(pump, reports)
+    yield from _access_warnings(own, reports)
+    yield from _option_warnings(own, reports)
 
 
-def _option_warnings(pump: Pump, reports: Reports) -> Iterator[str]:
+def _option_warnings(own: StatusSources, reports: Reports) -> Iterator[str]:
     """
     Warn of each option that should be equal on all members, and is not.  The text is
     the same on every member that has heard from all others.
     """
     reported = {
         member: dict(found[1].options)
-        for member in sorted(pump.store.members)
+        for member in sorted(own.store.members)
         if (found := reports.latest(member)) is not None
     }
-    for name, _ in pump.settings.shared_options:
+    for name, _ in own.settings.shared_options:
         groups: dict[int, list[str]] = {}
         for member, options in reported.items():
             if name in options:  # another release may not have the option
@@ -189,18 +207,22 @@ def _option_warnings(pump: Pump, reports: Reports) -> Iterator[str]:
             )
 
 
-def _access_warnings(pump: Pump, reports: Reports) -> Iterator[str]:
+def _access_warnings(own: StatusSources, reports: Reports) -> Iterator[str]:
     """Warn of members that enforce other access rules than this one."""
-    own = reports.access_digest()
+    own_digest = reports.access_digest()
     differing: list[str] = []
     lacking: list[str] = []
-    for member in sorted(pump.store.members.keys() - {pump.node_id}):
+    for member in sorted(own.store.members.keys() - {own.raft.node_id}):
         found = reports.latest(member)
         digest = None if found is None else found[1].access_digest
-        if digest is not None and digest != own:
+        if digest is not None and digest != own_digest:
             (differing if digest else lacking).append(str(member))
     if differing:
-        what = "a different access file" if own else "an access file, unlike this one"
+        what = (
+            "a different access file"
+            if own_digest
+            else "an access file, unlike this one"
+        )
         yield (
             f"{_have(differing)} {what}, so a client's permissions depend on the member"
             " that it asks: give all members the same --access-file"

@@ -60,7 +60,7 @@ class MessageType(enum.IntEnum):
 
     HUP, BEAT, CHECK_QUORUM, UNREACHABLE, SNAP_STATUS and the STORAGE ones never leave
     the node.  CALL and CALL_RESP only share the transport with Raft's messages, and
-    never reach the core (`kvdb.node.leases.leader_calls`).
+    never reach the core (`kvdb.node.leader_calls`).
     """
 
     HUP = 0

@@ -602,16 +602,16 @@ class Cluster:
             machine
             for machine in self.machines.values()
             if machine.node is not None
-            and machine.node.pump.running
+            and machine.node.raft.running
             and not machine.reactor.paused
         ]
 
     def leader(self) -> Machine | None:
         """The member that believes it is leader, in the highest term."""
         leaders = [
-            (machine.node.pump.raw_node.raft.term, machine.node_id)
+            (machine.node.raft.core.term, machine.node_id)
             for machine in self.up()
-            if machine.node and machine.node.pump.raw_node.raft.role is Role.LEADER
+            if machine.node and machine.node.raft.core.role is Role.LEADER
         ]
         return self.machines[max(leaders)[1]] if leaders else None
 
@@ -625,7 +625,7 @@ class Cluster:
         leader = self.leader()
         if leader is None or leader.node is None:
             return False
-        core = leader.node.pump.raw_node.raft
+        core = leader.node.raft.core
         return core.pending_conf_index > core.log.applied
 
     def members(self) -> list[int]:

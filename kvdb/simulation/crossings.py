@@ -165,7 +165,7 @@ def _readdress(cluster: Cluster) -> None:
         return
     for machine in cluster.up():
         node, member = machine.node, leader.node.store.members.get(machine.node_id)
-        if node is None or member is None or node.pump.leader == leader.node_id:
+        if node is None or member is None or node.raft.leader == leader.node_id:
             continue
         known, url = node.store.members, node.identity.url
         if member.id in known and leader.node_id not in known and url != member.url:

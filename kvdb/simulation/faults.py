@@ -252,7 +252,7 @@ def _lose_power_in_a_candidacy(cluster: Cluster, random: Random) -> bool:
         if node is None or machine.lives != life or cluster.mended:
             return
         syncs = node.log.pending_sync_seconds() > 0
-        if syncs and node.pump.raw_node.raft.vote == machine.member_id:
+        if syncs and node.raft.core.vote == machine.member_id:
             cluster.timeline.after(patience * random.random(), lose)
         elif tries:
             cluster.timeline.after(0.002, look, tries - 1)

@@ -301,9 +301,9 @@ class Machine:
         no reason to drop requests.
         """
         node = self.node
-        if node is None or not node.pump.running or self._stopping:
+        if node is None or not node.raft.running or self._stopping:
             return False
-        if self.member_id not in node.store.members or node.membership.is_leaving:
+        if self.member_id not in node.store.members or node.membership.is_leaving():
             # A removed member gives up its requests, also if it has only heard of its
             # removal from another member and not applied it yet.
             return False

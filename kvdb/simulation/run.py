@@ -206,7 +206,7 @@ def _unrest(cluster: Cluster) -> str | None:
     leader = cluster.leader()
     if leader is None or leader.node is None:
         return "there is no leader"
-    core, store = leader.node.pump.raw_node.raft, leader.node.store
+    core, store = leader.node.raft.core, leader.node.store
     if store.applied_index != core.log.last_index():
         return "the leader has unapplied entries"
     learners = store.conf_state.learners
@@ -218,9 +218,9 @@ def _unrest(cluster: Cluster) -> str | None:
             return f"member {node_id} is not running, or is about to stop"
         if node.store.applied_index != store.applied_index:
             return f"member {node_id} is behind the leader"
-        if node.pump.raw_node.raft.term != core.term:
+        if node.raft.core.term != core.term:
             return f"member {node_id} is in another term"
-        if node.pump.leader != leader.member_id:
+        if node.raft.leader != leader.member_id:
             return f"member {node_id} does not know the leader"
         # A measurement that began during a fault can still find the member behind.
         lag = node.monitor._lag

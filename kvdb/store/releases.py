@@ -224,7 +224,7 @@ The first protocol version in which a removal can leave the record of a replacem
 LEADER_CALLS_VERSION: Final = 7
 """
 The first protocol version with the messages CALL and CALL_RESP, by which a follower has
-its leader check and commit renewals of leases (`kvdb.node.leases.leader_calls`).
+its leader check and commit renewals of leases (`kvdb.node.leader_calls`).
 """
 
 HISTORIES_VERSION: Final = 7

@@ -39,7 +39,7 @@ class Member:
 
     def lose_the_majority(self, seconds):
         for node in self.cluster.nodes():
-            self.cluster.isolate(node.pump.node_id)
+            self.cluster.isolate(node.raft.node_id)
         self.run(seconds)
 
     def recover(self):

@@ -37,7 +37,7 @@ MUTANTS: Final = (
     Mutant(
         "--rejoin: a leader without the option replaces a member",
         "node/members/replacements.py",
-        "pump.leading and not pump.settings.rejoin",
+        "self.raft.leading and not self.settings.rejoin",
         "False",
         tests=f"{_REJOINS}::test_a_leader_without_the_option_replaces_nobody",
     ),
@@ -130,7 +130,7 @@ MUTANTS: Final = (
         "--rejoin: only a leader with the option finishes a replacement",
         "node/members/member_upkeep.py",
         "            if not one.successor:\n",
-        "            if not one.successor and self.pump.settings.rejoin:\n",
+        "            if not one.successor and self.settings.rejoin:\n",
         tests=f"{_REJOINS}::test_a_leader_without_the_option_finishes_a_replacement",
     ),
     Mutant(
@@ -1126,14 +1126,14 @@ MUTANTS: Final = (
     Mutant(
         "a proposal is accepted by the leader of another term",
         "node/pump.py",
-        "            if self.leading and message.term == self.raw_node.raft.term:\n",
-        "            if self.leading:\n",
+        "            if self.raft.leading and message.term == self.raw_node.raft.term:\n",
+        "            if self.raft.leading:\n",
         tests="tests/node/test_cluster.py",
     ),
     Mutant(
         "proposals are considered lost after a snapshot",
         "node/storage/snapshots.py",
-        "        self.pump.proposals.forget_outcomes()\n",
+        "        self.proposals.forget_outcomes()\n",
         "",
         tests="tests/node/test_cluster.py",
     ),
@@ -2180,14 +2180,14 @@ MUTANTS: Final = (
     ),
     Mutant(
         "forwarded renewal: a follower waits for its own log",
-        "node/leases/leader_calls.py",
-        "return pump.leader == NO_NODE or self._serves_calls(pump.leader)",
+        "node/leader_calls.py",
+        "return self._raft.leader == NO_NODE or self._serves_calls(self._raft.leader)",
         "return False",
         tests="tests/queries/test_forwarded_renewals.py",
     ),
     Mutant(
         "forwarded renewal: an earlier release gets a call",
-        "node/leases/leader_calls.py",
+        "node/leader_calls.py",
         ".get(node, 0) >= LEADER_CALLS_VERSION",
         ".get(node, 0) > 0",
         tests="tests/queries/test_forwarded_renewals.py",
@@ -2208,7 +2208,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "forwarded renewal: refused after its commit",
-        "node/leases/leader_calls.py",
+        "node/leader_calls.py",
         "call.attempts > 1",
         "False",
         tests="tests/queries/test_forwarded_renewals.py",
@@ -2301,7 +2301,7 @@ MUTANTS: Final = (
     Mutant(
         "a member that is down counts as having space",
         "node/health/reports.py",
-        "if node not in (pump.node_id, pump.leader, *reached):",
+        "if node not in (self.raft.node_id, self.raft.leader, *reached):",
         "if False:",
         tests="tests/node/health/test_health.py",
     ),
@@ -2328,7 +2328,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a call waits for the response of a former leader",
-        "node/leases/leader_calls.py",
+        "node/leader_calls.py",
         "if call.sent_to != leader or call.sent_at <= overdue:",
         "if call.sent_at <= overdue:",
         tests="tests/queries/test_forwarded_renewals.py",

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, TypeVar
 
 from attrs import evolve
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
@@ -147,6 +147,10 @@ class Wire:
     def round_trip_seconds(self, node: int) -> float | None:
         """See there."""
         return self.cluster.round_trips.get(node)
+
+    def who_asks(self, url: str) -> Deferred[str]:
+        """See there."""
+        return succeed("no process rejoins here")
 
     def send_reports(self) -> None:
         """See there."""
@@ -380,13 +384,13 @@ class Cluster:
             return [
                 node
                 for node in self.nodes()
-                if node.pump.leading
-                and 2 * sum(n.pump.leader == node.pump.node_id for n in self.nodes())
+                if node.raft.leading
+                and 2 * sum(n.raft.leader == node.raft.node_id for n in self.nodes())
                 > len(node.store.conf_state.voters)
             ]
 
         self.until(lambda: bool(found()))
-        return max(found(), key=lambda node: node.pump.raw_node.raft.term)
+        return max(found(), key=lambda node: node.raft.core.term)
 
     def result(self, deferred: Deferred[T], seconds: float = 30.0) -> T:
         """The result of `deferred`; raises if it fails or times out."""
@@ -414,7 +418,6 @@ class Cluster:
         self.until(
             lambda: (
                 len({n.store.applied_index for n in self.nodes()}) == 1
-                and len({n.pump.raw_node.raft.log.last_index() for n in self.nodes()})
-                == 1
+                and len({n.raft.core.log.last_index() for n in self.nodes()}) == 1
             )
         )

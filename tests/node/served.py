@@ -23,9 +23,9 @@ def exchange_reports(cluster):
     """Let each member hear the others' reports, as connections do once a second."""
     for sender in cluster.nodes():
         for node in cluster.nodes():
-            pair = sender.pump.node_id, node.pump.node_id
+            pair = sender.raft.node_id, node.raft.node_id
             if node is not sender and pair not in cluster.cut:
-                node.report_received(sender.pump.node_id, sender.report())
+                node.report_received(sender.raft.node_id, sender.report())
 
 
 def run_with_reports(cluster, seconds):

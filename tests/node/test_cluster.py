@@ -69,7 +69,7 @@ class WritesAndReads(SynchronousTestCase):
         cluster = Cluster(3)
         cluster.leader()
         for node in cluster.nodes():
-            key = b"k%d" % node.pump.node_id
+            key = b"k%d" % node.raft.node_id
             self.assertIs(cluster.put(node, key, b"v").status, OutcomeStatus.DONE)
             for reader in cluster.nodes():
                 self.assertEqual(cluster.read(reader, key), b"v")
@@ -112,7 +112,7 @@ class WritesAndReads(SynchronousTestCase):
         cluster = Cluster(3)
         leader = cluster.leader()
         cluster.run(1)
-        disk = cluster.machines[leader.pump.node_id].disk
+        disk = cluster.machines[leader.raft.node_id].disk
         before = disk.syncs
         writes = [leader.write(Put(b"k%d" % n, b"v")) for n in range(500)]
         for write in writes:
@@ -225,8 +225,8 @@ class WritesAndReads(SynchronousTestCase):
         cluster = Cluster(3)
         leader = cluster.leader()
         cluster.run(1)
-        cluster.isolate(leader.pump.node_id)
-        log = leader.pump.raw_node.raft.log
+        cluster.isolate(leader.raft.node_id)
+        log = leader.raft.core.log
         last = log.last_index()
 
         def grown_after(value: bytes, seconds: float) -> int:
@@ -310,7 +310,7 @@ class Forwarding(SynchronousTestCase):
             self.failureResultOf(write, Unavailable)
         self.assertNoResult(later)
         node.network.send_now = send_now  # type: ignore[method-assign]
-        node.has_room(cluster.leader().pump.node_id)
+        node.has_room(cluster.leader().raft.node_id)
         cluster.result(later, 0.05)
         for written in range(50):
             self.assertIsNone(node.store.get(b"k%d" % written))
@@ -323,7 +323,7 @@ class Forwarding(SynchronousTestCase):
         write = node.write(Put(b"k", b"v"))
         cluster.clock.advance(0)
         node.network.send_now = send_now  # type: ignore[method-assign]
-        node.has_room(cluster.leader().pump.node_id)
+        node.has_room(cluster.leader().raft.node_id)
         cluster.clock.advance(0)
         self.assertGreater(node.pump.proposals.passed_bytes, 0)
         cluster.result(write)
@@ -331,8 +331,8 @@ class Forwarding(SynchronousTestCase):
     def test_a_lost_connection_does_not_block_later_writes(self) -> None:
         cluster = Cluster(3)
         node = self.follower(cluster)
-        leader = cluster.leader().pump.node_id
-        way = (node.pump.node_id, leader)
+        leader = cluster.leader().raft.node_id
+        way = (node.raft.node_id, leader)
         writes = self.many(node)
         cluster.clock.advance(0)
         cluster.cut.add(way)
@@ -354,7 +354,7 @@ class Forwarding(SynchronousTestCase):
             with self.subTest(seed=seed):
                 cluster = Cluster(3, seed)
                 node = self.follower(cluster)
-                old = cluster.leader().pump.node_id
+                old = cluster.leader().raft.node_id
                 writes = self.many(node)
                 cluster.run(0.002 * seed)
                 cluster.machines[old].crash()
@@ -388,7 +388,7 @@ class Faults(SynchronousTestCase):
     def test_a_restarted_follower_catches_up(self) -> None:
         cluster = Cluster(3)
         leader = cluster.leader()
-        follower = next(n for n in cluster.nodes() if n is not leader).pump.node_id
+        follower = next(n for n in cluster.nodes() if n is not leader).raft.node_id
         cluster.machines[follower].stop()
         cluster.put(leader, b"k", b"new")
         cluster.machines[follower].start()
@@ -399,7 +399,7 @@ class Faults(SynchronousTestCase):
         cluster = Cluster(3)
         leader = cluster.leader()
         cluster.put(leader, b"k", b"1")
-        cluster.machines[leader.pump.node_id].crash()
+        cluster.machines[leader.raft.node_id].crash()
         cluster.put(cluster.leader(), b"k", b"2")
         self.assertEqual(cluster.read(cluster.leader(), b"k"), b"2")
 
@@ -447,12 +447,12 @@ class Faults(SynchronousTestCase):
                     node = others[number % 2]
                     writes.append(node.write(Put(b"k%d" % number, b"v")))
                     if number == 30:
-                        cluster.machines[old.pump.node_id].crash()
+                        cluster.machines[old.raft.node_id].crash()
                     if number % 3 == 0:
                         cluster.run(0.001)
                 for write in writes:
                     cluster.result(write)
-                cluster.machines[old.pump.node_id].start()
+                cluster.machines[old.raft.node_id].start()
                 cluster.settle()
                 for number in range(60):
                     record = cluster.leader().store.get(b"k%d" % number)
@@ -464,7 +464,7 @@ class Faults(SynchronousTestCase):
         leader = cluster.leader()
         cluster.settle()
         cluster.run(0.5)
-        one, other = (n.pump.node_id for n in cluster.nodes() if n is not leader)
+        one, other = (n.raft.node_id for n in cluster.nodes() if n is not leader)
         machine = cluster.machines[one]
         log = cluster.node(one).log
         before = log.hard_state
@@ -473,9 +473,9 @@ class Faults(SynchronousTestCase):
         cluster.machines[other].stop()
         # The leader and the term are the same, and the entries are not committed: only
         # entries are to be written.
-        cluster.cut.add((one, leader.pump.node_id))
+        cluster.cut.add((one, leader.raft.node_id))
         write = leader.write(Put(b"k", b"v"))
-        last = leader.pump.raw_node.raft.log.last_index
+        last = leader.raft.core.log.last_index
         cluster.run(0.01)
         machine.start()
         log = cluster.node(one).log
@@ -502,13 +502,13 @@ class Faults(SynchronousTestCase):
         cluster = Cluster(3)
         leader = cluster.leader()
         cluster.settle()
-        core = leader.pump.raw_node.raft
-        other = leader.pump.node_id % 3 + 1
+        core = leader.raft.core
+        other = leader.raft.node_id % 3 + 1
         data = join_commands([encode_command(1, 1, 0, Put(b"k", b"v"))])
         for term, taken in ((core.term - 1, False), (core.term, True)):
             sent = Message(
                 MessageType.PROP,
-                leader.pump.node_id,
+                leader.raft.node_id,
                 other,
                 term=term,
                 entries=[Entry(0, 0, data=data)],
@@ -524,7 +524,7 @@ class Faults(SynchronousTestCase):
         leader = cluster.leader()
         cluster.settle()
         one = next(n for n in cluster.nodes() if n is not leader)
-        name = one.pump.node_id
+        name = one.raft.node_id
         cluster.cut.update((other, name) for other in cluster.machines)
         write = one.write(Put(b"once", b"1"))
         outcomes: list[object] = []
@@ -549,7 +549,7 @@ class Faults(SynchronousTestCase):
     def test_without_a_quorum_writes_and_reads_fail(self) -> None:
         cluster = Cluster(3)
         leader = cluster.leader()
-        cluster.isolate(leader.pump.node_id)
+        cluster.isolate(leader.raft.node_id)
         with self.assertRaises(OutcomeUnknown):
             cluster.put(leader, b"k", b"v")
         with self.assertRaises(Unavailable):
@@ -559,13 +559,13 @@ class Faults(SynchronousTestCase):
         cluster = Cluster(3)
         old = cluster.leader()
         cluster.put(old, b"k", b"1")
-        cluster.isolate(old.pump.node_id)
+        cluster.isolate(old.raft.node_id)
         cluster.run(0.05)
         read = old.read_barrier()
         cluster.until(
-            lambda: any(n.pump.leading for n in cluster.nodes() if n is not old)
+            lambda: any(n.raft.leading for n in cluster.nodes() if n is not old)
         )
-        new = next(n for n in cluster.nodes() if n is not old and n.pump.leading)
+        new = next(n for n in cluster.nodes() if n is not old and n.raft.leading)
         cluster.put(new, b"k", b"2")
         self.assertNoResult(read)
         cluster.cut.clear()
@@ -602,7 +602,7 @@ class Faults(SynchronousTestCase):
             ]
         ):
             clock = partial(float, seconds)
-            node.pump.time_of_day = node.backups.time_of_day = clock
+            node.clocks._own = clock
             cluster.put(node, b"k", b"%d" % number)
             cluster.result(node.add_member(10 + number, f"http://h:{10 + number}"))
             [(_, [event])] = node.store.events(node.store.revision - 1)
@@ -709,7 +709,7 @@ class Faults(SynchronousTestCase):
     def test_a_follower_far_behind_gets_a_snapshot_under_load(self) -> None:
         cluster = Cluster(3, snapshot_count=50, catch_up_entries=10)
         leader = cluster.leader()
-        behind = next(n for n in cluster.nodes() if n is not leader).pump.node_id
+        behind = next(n for n in cluster.nodes() if n is not leader).raft.node_id
         cluster.machines[behind].stop()
         for number in range(300):
             cluster.put(leader, b"k%d" % (number % 40), b"%d" % number)
@@ -736,7 +736,7 @@ class Faults(SynchronousTestCase):
         cluster = Cluster(3, snapshot_count=10, history_revisions=10)
         cluster.snapshot_seconds = 2.0
         leader = cluster.leader()
-        behind = next(n for n in cluster.nodes() if n is not leader).pump.node_id
+        behind = next(n for n in cluster.nodes() if n is not leader).raft.node_id
         cluster.machines[behind].stop()
         for _ in range(100):
             cluster.put(leader, b"k", bytes(1000))
@@ -755,9 +755,9 @@ class Faults(SynchronousTestCase):
         leader = cluster.leader()
         cluster.settle()
         behind = next(n for n in cluster.nodes() if n is not leader)
-        own = behind.pump.node_id
+        own = behind.raft.node_id
         cluster.isolate(own)
-        first = behind.pump.raw_node.raft.log.last_index() + 1
+        first = behind.raft.core.log.last_index() + 1
         for _ in range(4):
             cluster.put(leader, b"k", b"v" * 10_000)
         cluster.add(4)
@@ -772,8 +772,8 @@ class Faults(SynchronousTestCase):
         log = leader.log
 
         def message(kind: MessageType, **fields: Any) -> Message:
-            term = leader.pump.raw_node.raft.term
-            plain = Message(kind, to=own, from_=leader.pump.node_id, term=term)
+            term = leader.raft.core.term
+            plain = Message(kind, to=own, from_=leader.raft.node_id, term=term)
             return evolve(plain, commit=learner_at, **fields)
 
         def append(low: int, high: int) -> None:
@@ -783,7 +783,7 @@ class Faults(SynchronousTestCase):
                 log_term=log.term(low - 1),
                 entries=log.entries(low, high + 1, 1 << 30),
             )
-            behind.messages_received(leader.pump.node_id, [appended])
+            behind.messages_received(leader.raft.node_id, [appended])
 
         disk = cluster.machines[own].disk
         applied: list[int] = []
@@ -814,7 +814,7 @@ class Faults(SynchronousTestCase):
         disk.space = 1 << 30
         cluster.run(0.2)
         self.assertEqual(behind.store.applied_index, snapshot.index)
-        configuration = behind.pump.raw_node.raft.tracker.configuration
+        configuration = behind.raft.core.tracker.configuration
         self.assertEqual(configuration.conf_state(), snapshot.conf_state)
 
     def test_a_snapshot_on_a_full_disk_does_not_truncate_the_log(self) -> None:
@@ -824,13 +824,13 @@ class Faults(SynchronousTestCase):
         leader = cluster.leader()
         cluster.settle()
         behind = next(n for n in cluster.nodes() if n is not leader)
-        machine = cluster.machines[behind.pump.node_id]
+        machine = cluster.machines[behind.raft.node_id]
         machine.engines.current.flush_polls = 1000
         for number in range(30):
             cluster.put(leader, b"k%d" % number, b"v")
         cluster.settle()
         self.assertTrue(behind.store.flushing)
-        cluster.isolate(behind.pump.node_id)
+        cluster.isolate(behind.raft.node_id)
         for number in range(60):
             cluster.put(leader, b"k%d" % number, b"v")
         machine.disk.space, machine.disk.tells_space = 0, False  # as with a quota
@@ -850,8 +850,8 @@ class Faults(SynchronousTestCase):
         leader = cluster.leader()
         cluster.settle()
         behind = next(n for n in cluster.nodes() if n is not leader)
-        machine = cluster.machines[behind.pump.node_id]
-        cluster.isolate(behind.pump.node_id)
+        machine = cluster.machines[behind.raft.node_id]
+        cluster.isolate(behind.raft.node_id)
         for number in range(60):
             cluster.put(leader, b"k%d" % number, b"v")
         switch = MemoryEngines.switch
@@ -896,8 +896,8 @@ class Faults(SynchronousTestCase):
         cluster = Cluster(3, snapshot_count=20, catch_up_entries=2)
         leader = cluster.leader()
         behind = next(n for n in cluster.nodes() if n is not leader)
-        cluster.isolate(behind.pump.node_id)
-        disk = cluster.machines[behind.pump.node_id].disk
+        cluster.isolate(behind.raft.node_id)
+        disk = cluster.machines[behind.raft.node_id].disk
 
         def fall_behind() -> Snapshot:
             for number in range(60):
@@ -907,9 +907,9 @@ class Faults(SynchronousTestCase):
         def receive(snapshot: Snapshot) -> None:
             message = Message(
                 MessageType.SNAP,
-                to=behind.pump.node_id,
-                from_=leader.pump.node_id,
-                term=leader.pump.raw_node.raft.term,
+                to=behind.raft.node_id,
+                from_=leader.raft.node_id,
+                term=leader.raft.core.term,
                 snapshot=evolve(snapshot),
             )
             sink = behind.begin_snapshot(message)
@@ -950,20 +950,20 @@ class Disks(SynchronousTestCase):
     def test_a_leader_with_a_hung_disk_hands_over(self) -> None:
         cluster = Cluster(3)
         old = cluster.leader()
-        disk = cluster.machines[old.pump.node_id].disk
+        disk = cluster.machines[old.raft.node_id].disk
         disk.hung = True
         write = old.write(Put(b"k", b"v"))
         run_with_reports(cluster, 2.5)
-        self.assertFalse(old.pump.leading)
+        self.assertFalse(old.raft.leading)
         run_with_reports(cluster, 3)
         [alarm] = old.status().alarms
         self.assertIn("/data", alarm)
         new = cluster.leader()
         self.assertIsNot(new, old)
         cluster.put(new, b"l", b"w")
-        cluster.machines[new.pump.node_id].stop()
+        cluster.machines[new.raft.node_id].stop()
         cluster.run(10)
-        self.assertFalse(old.pump.leading)
+        self.assertFalse(old.raft.leading)
         disk.hung = False
         cluster.put(cluster.leader(), b"m", b"x")
         self.assertEqual(old.status().alarms, [])
@@ -1001,7 +1001,7 @@ class Disks(SynchronousTestCase):
             cluster = Cluster(3)
             leader = cluster.leader()
             stuck = next(n for n in cluster.nodes() if n is not leader)
-            disk = cluster.machines[stuck.pump.node_id].disk
+            disk = cluster.machines[stuck.raft.node_id].disk
             disk.hung, disk.space = is_hung, None if is_hung else 0
             cluster.put(leader, b"k", bytes(100_000))
             waiting = []
@@ -1027,7 +1027,7 @@ class Disks(SynchronousTestCase):
     def test_a_failed_sync_stops_the_node(self) -> None:
         cluster = Cluster(3)
         leader = cluster.leader()
-        machine = cluster.machines[leader.pump.node_id]
+        machine = cluster.machines[leader.raft.node_id]
         machine.disk.sync_fails = True
         write = leader.write(Put(b"k", b"v"))
         cluster.until(lambda: machine.node is None, 5)
@@ -1080,7 +1080,7 @@ class Membership(SynchronousTestCase):
                 other = next(n for n in cluster.nodes() if n is not leader)
                 gone = leader if removed == "leader" else other
                 via = other if removed == "leader" else leader
-                node_id = gone.pump.node_id
+                node_id = gone.raft.node_id
                 cluster.result(via.remove_member(node_id))
                 machine = cluster.machines[node_id]
                 cluster.until(machine.is_down)
@@ -1095,7 +1095,7 @@ class Membership(SynchronousTestCase):
             cluster = Cluster(size)
             leader = cluster.leader()
             cluster.settle()
-            gone = next(n.pump.node_id for n in cluster.nodes() if n is not leader)
+            gone = next(n.raft.node_id for n in cluster.nodes() if n is not leader)
             cluster.run(1.0)  # until nothing else is written
             cluster.result(leader.remove_member(gone))
             index = leader.store.applied_index
@@ -1114,8 +1114,8 @@ class Membership(SynchronousTestCase):
     def test_a_leader_can_remove_itself(self) -> None:
         cluster = Cluster(3)
         leader = cluster.leader()
-        cluster.result(leader.remove_member(leader.pump.node_id))
-        machine = cluster.machines[leader.pump.node_id]
+        cluster.result(leader.remove_member(leader.raft.node_id))
+        machine = cluster.machines[leader.raft.node_id]
         cluster.until(lambda: machine.node is None)
         self.assertEqual([status for _, status in machine.stopped], [0])
 
@@ -1127,7 +1127,7 @@ class Membership(SynchronousTestCase):
         gone = next(n for n in cluster.nodes() if n is not leader)
         stopped: list[int] = []
         gone.stop = lambda _, status: stopped.append(status)
-        number = gone.pump.node_id
+        number = gone.raft.node_id
         removal = gone.remove_member(number)
         cluster.until(lambda: number in leader.store.removed)
         cluster.isolate(number)
@@ -1135,12 +1135,12 @@ class Membership(SynchronousTestCase):
         write = gone.write(Put(b"k", b"v"))
         cluster.run(0.05)
         refusal = Refusal(RefusalCode.REMOVED_MEMBER, "it was removed")
-        gone.refused(leader.pump.node_id, refusal)
+        gone.refused(leader.raft.node_id, refusal)
         self.successResultOf(removal)
         self.failureResultOf(write, Unavailable, OutcomeUnknown)
         self.assertEqual(stopped, [])  # the other may not know yet, and need its vote
         third = next(n for n in cluster.nodes() if n not in (leader, gone))
-        gone.refused(third.pump.node_id, refusal)
+        gone.refused(third.raft.node_id, refusal)
         self.assertEqual(stopped, [0])
 
     def test_a_removed_member_votes_until_the_removal_is_known(self) -> None:
@@ -1150,14 +1150,14 @@ class Membership(SynchronousTestCase):
         leader = cluster.leader()
         cluster.settle()
         others = [n for n in cluster.nodes() if n is not leader]
-        gone = others[0].pump.node_id
+        gone = others[0].raft.node_id
         leader.remove_member(gone).addBoth(lambda _: None)
         cluster.until(lambda: gone in leader.store.removed)
-        cluster.machines[leader.pump.node_id].crash()
+        cluster.machines[leader.raft.node_id].crash()
         for node in others:
             self.assertNotIn(gone, node.store.removed)
         others[0].refused(
-            leader.pump.node_id, Refusal(RefusalCode.REMOVED_MEMBER, "it was removed")
+            leader.raft.node_id, Refusal(RefusalCode.REMOVED_MEMBER, "it was removed")
         )
         cluster.until(cluster.machines[gone].is_down)
         cluster.put(cluster.leader(), b"k", b"v")
@@ -1169,9 +1169,9 @@ class Membership(SynchronousTestCase):
         gone = next(n for n in cluster.nodes() if n is not leader)
         stopped: list[int] = []
         gone.stop = lambda _, status: stopped.append(status)
-        cluster.isolate(gone.pump.node_id)
+        cluster.isolate(gone.raft.node_id)
         gone.refused(
-            leader.pump.node_id, Refusal(RefusalCode.REMOVED_MEMBER, "it was removed")
+            leader.raft.node_id, Refusal(RefusalCode.REMOVED_MEMBER, "it was removed")
         )
         cluster.run(membership.REMOVED_SECONDS - 1)
         self.assertEqual(stopped, [])
@@ -1180,7 +1180,7 @@ class Membership(SynchronousTestCase):
 
     def test_a_learner_requests_a_reachable_leader(self) -> None:
         cluster = Cluster(3)
-        old = cluster.leader().pump.node_id
+        old = cluster.leader().raft.node_id
         cluster.settle()
         down, other = (n for n in (1, 2, 3) if n != old)
         cluster.machines[down].crash()
@@ -1200,7 +1200,7 @@ class Membership(SynchronousTestCase):
         stopped: list[int] = []
         gone.stop = lambda _, status: stopped.append(status)
         refusal = Refusal(RefusalCode.REMOVED_MEMBER, "it was removed")
-        gone.refused(leader.pump.node_id, refusal)
+        gone.refused(leader.raft.node_id, refusal)
         self.assertFalse(gone.is_ready())
         gone.refused(9, refusal)  # a learner: the other voter may not know yet
         self.assertEqual(stopped, [])
@@ -1211,7 +1211,7 @@ class Membership(SynchronousTestCase):
         leader = cluster.leader()
         cluster.settle()
         gone = next(n for n in cluster.nodes() if n is not leader)
-        machine = cluster.machines[gone.pump.node_id]
+        machine = cluster.machines[gone.raft.node_id]
         with mock.patch.object(admission.Admission, "judge", return_value=None):
             leader.remove_member(machine.node_id).addBoth(lambda _: None)
             cluster.until(lambda: machine.node_id in gone.store.removed)
@@ -1224,16 +1224,16 @@ class Membership(SynchronousTestCase):
     def test_a_member_removed_while_down_stops_at_its_start(self) -> None:
         cluster = Cluster(3)
         leader = cluster.leader()
-        down = next(n for n in cluster.nodes() if n is not leader).pump.node_id
+        down = next(n for n in cluster.nodes() if n is not leader).raft.node_id
         cluster.machines[down].stop()
         cluster.result(leader.remove_member(down))
         machine = cluster.machines[down]
         machine.start()
         cluster.until(lambda: machine.node is None)
         self.assertEqual(machine.stopped[0][1], 0)
-        term = cluster.leader().pump.raw_node.raft.term
+        term = cluster.leader().raft.core.term
         cluster.run(5)
-        self.assertEqual(cluster.leader().pump.raw_node.raft.term, term)
+        self.assertEqual(cluster.leader().raft.core.term, term)
 
     def test_a_learner_is_promoted_once_it_has_caught_up(self) -> None:
         self.patch(member_upkeep, "CAUGHT_UP_ENTRIES", 5)
@@ -1254,7 +1254,7 @@ class Membership(SynchronousTestCase):
         behind = False
         conf_state = leader.store.conf_state
         while conf_state.learners:
-            progress = leader.pump.raw_node.raft.tracker.progress[2]
+            progress = leader.raft.core.tracker.progress[2]
             missing = leader.log.last_index() - progress.match
             replicates = progress.state is ProgressState.REPLICATE
             behind = behind or (replicates and missing > 20)
@@ -1279,7 +1279,7 @@ class Membership(SynchronousTestCase):
     def test_undecodable_proposals_are_dropped(self) -> None:
         cluster = Cluster(3)
         leader = cluster.leader()
-        other = leader.pump.node_id % 3 + 1
+        other = leader.raft.node_id % 3 + 1
         change = EntryType.CONF_CHANGE_V2
         for entry in (
             Entry(0, 0, data=b"junk"),
@@ -1288,9 +1288,9 @@ class Membership(SynchronousTestCase):
         ):
             sent = Message(
                 MessageType.PROP,
-                leader.pump.node_id,
+                leader.raft.node_id,
                 other,
-                term=leader.pump.raw_node.raft.term,
+                term=leader.raft.core.term,
                 entries=[entry],
             )
             leader.messages_received(other, [sent])
@@ -1302,7 +1302,7 @@ class Membership(SynchronousTestCase):
         cluster = Cluster(3)
         leader = cluster.leader()
         cluster.run(2)
-        lost = next(n for n in cluster.nodes() if n is not leader).pump.node_id
+        lost = next(n for n in cluster.nodes() if n is not leader).raft.node_id
         cluster.machines[lost].stop()
         machine = cluster.add(lost)
         machine.start(members=cluster.first)
@@ -1318,8 +1318,8 @@ class Membership(SynchronousTestCase):
     def test_invalid_changes_are_refused_with_the_reason(self) -> None:
         cluster = Cluster(3)
         node = cluster.leader()
-        cluster.result(node.remove_member(3 if node.pump.node_id != 3 else 2))
-        gone = 3 if node.pump.node_id != 3 else 2
+        cluster.result(node.remove_member(3 if node.raft.node_id != 3 else 2))
+        gone = 3 if node.raft.node_id != 3 else 2
         node = cluster.leader()
         for node_id, address, words in (
             (1, url(9), "already"),
@@ -1343,7 +1343,7 @@ class Membership(SynchronousTestCase):
     def test_a_removal_that_would_lose_the_quorum_is_refused(self) -> None:
         cluster = Cluster(3)
         leader = cluster.leader()
-        others = [n.pump.node_id for n in cluster.nodes() if n is not leader]
+        others = [n.raft.node_id for n in cluster.nodes() if n is not leader]
         cluster.machines[others[0]].stop()
         for token in (b"", b"a key"):
             with self.assertRaises(MembershipRefused):
@@ -1352,7 +1352,7 @@ class Membership(SynchronousTestCase):
     def test_a_retried_removal_gets_the_first_outcome(self) -> None:
         cluster = Cluster(3)
         leader = cluster.leader()
-        gone = next(n for n in cluster.nodes() if n is not leader).pump.node_id
+        gone = next(n for n in cluster.nodes() if n is not leader).raft.node_id
         for _ in range(2):
             cluster.result(leader.remove_member(gone, b"a key"))
         with self.assertRaises(UnknownMember):
@@ -1373,9 +1373,9 @@ class Membership(SynchronousTestCase):
     def test_leadership_transfer(self) -> None:
         cluster = Cluster(3)
         old = cluster.leader()
-        to = next(n for n in cluster.nodes() if n is not old).pump.node_id
+        to = next(n for n in cluster.nodes() if n is not old).raft.node_id
         self.assertEqual(cluster.result(old.transfer_leadership(to)), to)
-        self.assertEqual(cluster.leader().pump.node_id, to)
+        self.assertEqual(cluster.leader().raft.node_id, to)
 
     def test_no_write_fails_during_a_leadership_transfer(self) -> None:
         cluster = Cluster(3)
@@ -1390,4 +1390,4 @@ class Membership(SynchronousTestCase):
         cluster.result(handed_over)
         for write in writes:
             cluster.result(write)
-        self.assertIs(old.pump.raw_node.raft.role, Role.FOLLOWER)
+        self.assertIs(old.raft.core.role, Role.FOLLOWER)

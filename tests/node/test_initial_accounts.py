@@ -37,7 +37,7 @@ def leader_after(cluster, changes):
 
 def successor(cluster, old):
     def found():
-        return [n for n in cluster.nodes() if n is not old and n.pump.leading]
+        return [n for n in cluster.nodes() if n is not old and n.raft.leading]
 
     cluster.until(lambda: any(n.store.accounts.state.is_enabled for n in found()))
     return found()[0]
@@ -47,7 +47,7 @@ def successor(cluster, old):
 def test_the_next_leader_continues(changes):
     cluster = Cluster(3, initial_users=USERS)
     old = leader_after(cluster, changes)
-    cluster.machines[old.pump.node_id].crash()
+    cluster.machines[old.raft.node_id].crash()
     assert successor(cluster, old).store.accounts.users == {ROOT: ADMIN, b"ann": ADMIN}
 
 
@@ -55,7 +55,7 @@ def test_the_next_leader_continues(changes):
 def test_a_deposed_leader_does_not_undo_later_changes(changes):
     cluster = Cluster(3, initial_users=USERS, request_timeout=60.0)
     old = leader_after(cluster, changes)
-    cluster.isolate(old.pump.node_id)
+    cluster.isolate(old.raft.node_id)
     new = successor(cluster, old)
     cluster.until(lambda: WAS_ENABLED in new.store.accounts.roles)
     for command in (
@@ -67,7 +67,7 @@ def test_a_deposed_leader_does_not_undo_later_changes(changes):
         cluster.result(new.write(command))
     cluster.cut.clear()
     cluster.settle()
-    cluster.result(new.transfer_leadership(old.pump.node_id))
+    cluster.result(new.transfer_leadership(old.raft.node_id))
     cluster.run(1)
     for node in cluster.nodes():
         assert node.store.accounts.users == {b"ann": UserRecord(b"")}

@@ -12,7 +12,7 @@ def just_after_a_ranking(size):
     cluster = Cluster(size)
     leader = cluster.leader()
     cluster.run(1.0)
-    fastest = leader.pump.raw_node.raft.read_only.fastest
+    fastest = leader.raft.core.read_only.fastest
     cluster.result(leader.read_barrier())
     cluster.until(lambda: not fastest)
     cluster.result(leader.read_barrier())
@@ -52,6 +52,6 @@ def test_a_silent_follower_delays_one_read_briefly(size):
 def test_a_followers_read_does_not_wait_for_a_heartbeat_to_learn_the_commit_index():
     cluster, leader, _ = just_after_a_ranking(3)
     for follower in (node for node in cluster.nodes() if node is not leader):
-        cluster.put(leader, b"key", b"%d" % follower.pump.node_id)
+        cluster.put(leader, b"key", b"%d" % follower.raft.node_id)
         cluster.result(follower.read_barrier(), 4 * DELAY)
-        assert follower.store.get(b"key").value == b"%d" % follower.pump.node_id
+        assert follower.store.get(b"key").value == b"%d" % follower.raft.node_id

@@ -23,17 +23,17 @@ class Lag(SynchronousTestCase):
         before = cluster.leader()
         for number in range(20):
             cluster.put(before, b"/k%d" % number, b"v")
-        gone = before.pump.node_id
+        gone = before.raft.node_id
         cluster.machines[gone].crash()
         after = cluster.leader()
         cluster.put(after, b"/k", b"v")
         cluster.run(0.1)
         row = member(after, gone)
         self.assertEqual((row.match_index, row.lag), (None, None))
-        own = after.pump.node_id
+        own = after.raft.node_id
         self.assertEqual(member(after, own).lag, 0)
         [other] = {1, 2, 3} - {gone, own}
-        last = after.pump.raw_node.raft.log.last_index()
+        last = after.raft.core.log.last_index()
         row = member(after, other)
         self.assertEqual((row.match_index, row.lag), (last, 0))
 
@@ -41,7 +41,7 @@ class Lag(SynchronousTestCase):
         cluster = Cluster(3)
         leader = cluster.leader()
         cluster.settle()
-        [other, _] = {1, 2, 3} - {leader.pump.node_id}
+        [other, _] = {1, 2, 3} - {leader.raft.node_id}
         cluster.machines[other].crash()
         for number in range(7):
             cluster.put(leader, b"/k%d" % number, b"v")
@@ -51,7 +51,7 @@ class Lag(SynchronousTestCase):
         cluster = Cluster(3)
         leader = cluster.leader()
         cluster.settle()
-        [other, _] = {1, 2, 3} - {leader.pump.node_id}
+        [other, _] = {1, 2, 3} - {leader.raft.node_id}
         report = cluster.node(other).report()
         leader.report_received(other, evolve(report, last_index=report.last_index - 2))
         for number in range(7):
@@ -68,7 +68,7 @@ def test_a_member_that_never_started_and_its_id() -> None:
     leader = cluster.leader()
     leader.add_member(4, "http://n4:12379")
     cluster.run(2)
-    stopped, _ = {1, 2, 3} - {leader.pump.node_id}
+    stopped, _ = {1, 2, 3} - {leader.raft.node_id}
     cluster.machines[stopped].crash()
     cluster.run(FRESH_SECONDS + 1)
     assert [one.started for one in leader.status().members] == [True] * 3 + [False]

@@ -56,7 +56,7 @@ class Lagging:
 
         def send_some(wire, to, messages):
             self.calls += [one for one in messages if one.type is MessageType.CALL]
-            if to == self.slow.pump.node_id:
+            if to == self.slow.raft.node_id:
                 messages = [one for one in messages if one.type not in self.lost]
             if messages:
                 send(wire, to, messages)
@@ -123,7 +123,7 @@ def test_a_user_that_the_follower_does_not_know_renews_while_it_is_behind(laggin
     lagging.enable_accounts()
     for _ in range(18):
         lagging.slow.report_received(
-            lagging.leader.pump.node_id, lagging.leader.report()
+            lagging.leader.raft.node_id, lagging.leader.report()
         )
         lagging.cluster.run(0.5)
     assert Condition.BEHIND in lagging.slow.health.conditions
@@ -148,18 +148,18 @@ def test_a_leader_that_may_be_deposed_does_not_use_its_permissions(lagging):
     old, cluster = lagging.leader, lagging.cluster
     lagging.lost = set()
     cluster.settle()
-    proposed = old.pump.status().last_index
+    proposed = old.raft.status().last_index
     # The call still reaches it, but its heartbeats reach nobody.
-    cluster.cut |= {(old.pump.node_id, node) for node in cluster.machines}
+    cluster.cut |= {(old.raft.node_id, node) for node in cluster.machines}
     talk = lagging.begin(header=basic("al"))
     cluster.run(0.05)
     assert lagging.calls
-    assert old.pump.status().last_index == proposed
+    assert old.raft.status().last_index == proposed
     assert not talk.transport.value()
 
 
 def test_a_renewal_goes_to_the_next_leader(lagging):
-    lagging.cluster.machines[lagging.leader.pump.node_id].crash()
+    lagging.cluster.machines[lagging.leader.raft.node_id].crash()
     talk = lagging.begin()
     lagging.lost = set()  # the next leader needs it for a majority
     assert lagging.text_of(talk).split()[1] == "200"
@@ -183,7 +183,7 @@ def checked(lagging, monkeypatch):
 
 def test_the_next_leader_does_not_check_a_password_again(lagging, checked):
     assert lagging.post(basic("al")) == 200
-    successor = lagging.other.pump.node_id
+    successor = lagging.other.raft.node_id
     lagging.cluster.result(lagging.leader.transfer_leadership(successor))
     assert lagging.post(basic("al")) == 200
     assert lagging.calls[-1].to == successor
@@ -218,10 +218,10 @@ def test_a_renewal_is_sent_again_as_soon_as_the_leader_changes(lagging):
     talk = lagging.begin()
     lagging.cluster.run(0.1)
     lagging.lost = set()
-    new = lagging.other.pump.node_id
+    new = lagging.other.raft.node_id
     lagging.cluster.result(lagging.leader.transfer_leadership(new))
     lagging.cluster.run(0.3)  # much less than the wait for a response that may be lost
-    assert [call.to for call in lagging.calls] == [lagging.leader.pump.node_id, new]
+    assert [call.to for call in lagging.calls] == [lagging.leader.raft.node_id, new]
     assert talk.transport.value().split()[1] == b"200"
 
 
@@ -239,7 +239,7 @@ def test_a_refusal_after_a_lost_response_is_an_unknown_outcome(lagging):
 
 
 def test_a_leader_of_an_earlier_release_gets_no_call(lagging):
-    lagging.cluster.versions[lagging.leader.pump.node_id] = LEADER_CALLS_VERSION - 1
+    lagging.cluster.versions[lagging.leader.raft.node_id] = LEADER_CALLS_VERSION - 1
     lagging.lost = set()
     assert lagging.post() == 200
     assert not lagging.calls
@@ -274,7 +274,7 @@ def test_calls_beyond_the_window_wait_on_the_follower(lagging, monkeypatch):
 def test_only_a_call_that_was_sent_has_an_unknown_outcome(lagging):
     cluster, slow = lagging.cluster, lagging.slow
     sent = slow.call_leader(b"")
-    cluster.isolate(slow.pump.node_id)
+    cluster.isolate(slow.raft.node_id)
     unsent = slow.call_leader(b"")
     with pytest.raises(OutcomeUnknown):
         cluster.result(sent)

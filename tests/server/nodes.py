@@ -120,8 +120,8 @@ class Nodes:
             await self.until(lambda p=peers, o=others: sorted(p.connected()) == o)  # type: ignore[misc]
         first = self.running[1].node_service.node
         assert first is not None
-        if not first.pump.leading:  # as the only member
-            first.pump.campaign()
+        if not first.raft.leading:  # as the only member
+            first.raft.campaign()
 
     async def ready(self, *numbers: int) -> None:
         """Wait until these nodes are ready."""

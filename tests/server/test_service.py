@@ -156,7 +156,7 @@ async def test_only_founders_bootstrap_a_cluster(nodes: Nodes) -> None:
     node = again.node_service.node
     assert node is not None
     assert node.store.applied_index == 0
-    assert not node.pump.raw_node.raft.tracker.configuration.voters
+    assert not node.raft.core.tracker.configuration.voters
 
 
 @with_nodes(3)
@@ -205,7 +205,7 @@ async def test_without_a_quorum(nodes: Nodes) -> None:
     await nodes.stop(2)
     node = nodes.running[1].node_service.node
     assert node is not None
-    await nodes.until(lambda: not node.pump.leading)
+    await nodes.until(lambda: not node.raft.leading)
     write = defer.ensureDeferred(nodes.ask("PUT", 1, "/k", b"w"))
     read = defer.ensureDeferred(nodes.ask("GET", 1, "/k"))
     assert (await write)[0] == 503

@@ -31,7 +31,7 @@ OF_LINKS = frozenset(
 
 def term_of(machine: Machine) -> int:
     assert machine.node is not None, "it does not run"
-    return machine.node.pump.raw_node.raft.term
+    return machine.node.raft.core.term
 
 
 @pytest.mark.parametrize("size", [3, 5])
@@ -56,12 +56,12 @@ def test_a_false_report_does_not_replace_the_leader(seed: int) -> None:
     for _ in range(20):
         assert follower.node is not None, "it does not run"
         follower.node.process_gone(leader.node_id)
-        assert follower.node.pump.leader == 0, "it was not believed"
+        assert follower.node.raft.leader == 0, "it was not believed"
         cluster.run(cluster.timeline.now + 0.07)
     cluster.run(cluster.timeline.now + 1.0)
     assert cluster.leader() is leader
     assert follower.node is not None, "it does not run"
-    assert follower.node.pump.leader == leader.node_id
+    assert follower.node.raft.leader == leader.node_id
     assert {term_of(m) for m in cluster.machines.values()} == {term}
 
 
@@ -75,7 +75,7 @@ def test_the_loss_of_a_follower_does_not_affect_the_leader(
     followed = set()
     for _ in range(100):
         cluster.run(cluster.timeline.now + 0.01)
-        followed.add(left.node.pump.leader if left.node else None)
+        followed.add(left.node.raft.leader if left.node else None)
     number = leader.node_id  # printing a cluster takes minutes
     assert followed == {number}
 

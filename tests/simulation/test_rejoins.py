@@ -93,7 +93,8 @@ class Site:
 
     def set_option(self, machine, *, rejoin):
         """Change what the running member on `machine` does as the leader."""
-        machine.node.pump.settings = evolve(machine.node_settings, rejoin=rejoin)
+        settings = evolve(machine.node_settings, rejoin=rejoin)
+        machine.node.replacements.settings = machine.node.upkeep.settings = settings
 
     @property
     def ids(self):
@@ -384,7 +385,7 @@ def test_a_leader_without_the_option_finishes_a_replacement():
     after_step(site.cluster, step, lambda _: site.set_option(site.leader, rejoin=False))
     site.wipe(site.followers[0])
     site.assert_heals(replacements=1)
-    assert not site.cluster.leader().node.pump.settings.rejoin
+    assert not site.cluster.leader().node.settings.rejoin
 
 
 def test_nobody_is_replaced_until_the_upgrade_is_recorded(monkeypatch):

@@ -129,7 +129,7 @@ def test_a_violation_is_found_and_shrunk(
     """With a node whose reads are not linearizable."""
     # The reads of all APIs pass this method, so that few seeds are needed.
     monkeypatch.setattr(
-        "kvdb.node.pump.Pump.read_for", lambda pump, caller: caller.callback(None)
+        "kvdb.node.requests.Requests.read_for", lambda _, caller: caller.callback(None)
     )
     seeds = iter(range(1, 30))
     # The first check covers single keys, and the second one ranges and transactions.
@@ -230,7 +230,7 @@ def test_a_member_moved_in_its_absence_finds_a_leader_that_joined_since():
     cluster.mended = True
     _readdress(cluster)
     cluster.run(cluster.timeline.now + 10)
-    assert (moved.node.pump.leader, cluster.counts["members readdressed"]) == (4, 1)
+    assert (moved.node.raft.leader, cluster.counts["members readdressed"]) == (4, 1)
 
 
 def test_violations_are_printed_without_markup(

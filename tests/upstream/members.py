@@ -121,7 +121,7 @@ def after_power_loss(client, *, flushed=False):
 
     @param flushed: whether to flush the store first, so that nothing is replayed.
     """
-    machine = client.cluster.machines[client.node.pump.node_id]
+    machine = client.cluster.machines[client.node.raft.node_id]
     if flushed:
         machine.engines.current.flush()
     machine.crash()

@@ -35,7 +35,7 @@ def check_enforced(client):
 def test_accounts_that_arrive_in_a_snapshot_are_enforced():
     cluster, leader, follower = three()
     follower.put(b"a")
-    cluster.isolate(follower.node.pump.node_id)
+    cluster.isolate(follower.node.raft.node_id)
     enable_accounts(leader, "root")
     catch_up_by_snapshot(leader, follower)
     check_enforced(follower)

@@ -18,7 +18,7 @@ def test_a_lagging_member_renews_by_the_state_of_the_cluster(is_revoked, ttl):
     cluster, leader, follower = three()
     if is_revoked:
         follower.call("LeaseGrant", ID=5, TTL=60)
-    cluster.cut.add((leader.node.pump.node_id, follower.node.pump.node_id))
+    cluster.cut.add((leader.node.raft.node_id, follower.node.raft.node_id))
     if is_revoked:
         leader.call("LeaseRevoke", ID=5)
     else:
@@ -44,7 +44,7 @@ def test_a_deposed_leader_ends_no_lease_that_its_successor_has_renewed():
     cluster, leader, follower = three()
     leader.call("LeaseGrant", ID=5, TTL=6)
     leader.put(b"a", lease=5)
-    cluster.isolate(leader.node.pump.node_id)
+    cluster.isolate(leader.node.raft.node_id)
     cluster.until(lambda: cluster.leader() is not leader.node)
     for _ in range(8):  # until the lease is long over for the old leader
         assert renew(follower, 5) == 6
@@ -57,7 +57,7 @@ def test_a_deposed_leader_ends_no_lease_that_its_successor_has_renewed():
 def test_an_isolated_leader_does_not_report_a_time_to_live():
     cluster, leader, _ = three()
     leader.call("LeaseGrant", ID=5, TTL=60)
-    cluster.isolate(leader.node.pump.node_id)
+    cluster.isolate(leader.node.raft.node_id)
     asked = leader.begin("LeaseTimeToLive", ID=5)
     cluster.until(lambda: cluster.leader() is not leader.node)
     Client(cluster, cluster.leader()).call("LeaseRevoke", ID=5)

@@ -48,7 +48,7 @@ def test_a_new_peer_url_does_not_promote_a_learner():
 def test_a_promotion_and_a_removal_survive_a_restart(flushed):
     cluster, leader, follower = three()
     add_and_promote(leader)
-    [removed] = {1, 2, 3} - {one.node.pump.node_id for one in (leader, follower)}
+    [removed] = {1, 2, 3} - {one.node.raft.node_id for one in (leader, follower)}
     cluster.result(leader.node.remove_member(removed))
     cluster.until(cluster.machines[removed].is_down)
     cluster.settle()
@@ -56,22 +56,19 @@ def test_a_promotion_and_a_removal_survive_a_restart(flushed):
     assert learners(follower) == []
     expected = sorted({1, 2, 3, 4} - {removed})
     assert sorted(follower.node.members()) == expected
-    assert (
-        sorted(follower.node.pump.raw_node.raft.tracker.configuration.voters)
-        == expected
-    )
+    assert sorted(follower.node.raft.core.tracker.configuration.voters) == expected
 
 
 def test_a_member_can_be_added_while_another_is_down():
     cluster, leader, follower = three()
-    cluster.machines[follower.node.pump.node_id].stop()
+    cluster.machines[follower.node.raft.node_id].stop()
     add_and_promote(leader)
     assert Client(cluster, cluster.node(4)).put(b"a") == 2
 
 
 def test_the_member_list_of_a_lagging_member_is_linearizable():
     cluster, leader, follower = three()
-    cluster.isolate(follower.node.pump.node_id)
+    cluster.isolate(follower.node.raft.node_id)
     add(leader)
     cluster.clock.callLater(0.1, cluster.cut.clear)
     assert learners(follower) == [url(4)]

@@ -68,7 +68,7 @@ def test_a_snapshot_neither_repeats_events_nor_moves_a_future_start():
     live = follower.watch(key=b"a", start_revision=first)
     within = follower.watch(key=b"a", start_revision=first + 2)
     beyond = follower.watch(key=b"a", start_revision=first + 1000)
-    cluster.isolate(follower.node.pump.node_id)
+    cluster.isolate(follower.node.raft.node_id)
     revisions = [first, leader.put(b"a"), leader.put(b"a")]
     catch_up_by_snapshot(leader, follower)
     revisions.append(leader.put(b"a"))
@@ -80,7 +80,7 @@ def test_a_snapshot_neither_repeats_events_nor_moves_a_future_start():
 
 def test_a_watch_that_resumes_on_a_lagging_member_does_not_go_back():
     cluster, leader, follower = three()
-    cluster.isolate(follower.node.pump.node_id)
+    cluster.isolate(follower.node.raft.node_id)
     leader.put(b"a")
     seen = leader.put(b"a")
     watch = follower.stream("Watch")

@@ -15,10 +15,13 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from attrs import define, field
+from twisted.internet.interfaces import IReactorTime
 
 from kvdb.database import BackupStatus
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.raft_state import RaftObserver, RaftState
+from kvdb.node.settings import NodeSettings
 from kvdb.peer.report import BackupReport, MemberReport
+from kvdb.store.store import Store
 
 OLD_SECONDS: Final = 60.0
 """By how many seconds the backup's age may exceed `--backup-interval` before a member
@@ -37,7 +40,7 @@ def url_digest(url: str, recipients: Iterable[str] = ()) -> int:
 
 
 @define(slots=True, eq=False)
-class BackupProgress(PumpObserver):
+class BackupProgress(RaftObserver):
     """
     The state of continuous backup as one member knows it.  Times are those of the
     member's monotonic clock.
@@ -56,7 +59,10 @@ class BackupProgress(PumpObserver):
         earlier leader had stored at the same URL.
     """
 
-    pump: Pump
+    clock: IReactorTime
+    settings: NodeSettings
+    store: Store
+    raft: RaftState
     latest_report: Callable[[int], tuple[float, MemberReport] | None]
     index: int = 0
     revision: int = 0
@@ -71,10 +77,10 @@ class BackupProgress(PumpObserver):
     _started_at: float = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        url = self.pump.settings.backup_url
-        recipients = self.pump.settings.backup_recipients
+        url = self.settings.backup_url
+        recipients = self.settings.backup_recipients
         self._digest = url_digest(url, recipients) if url else None
-        self._started_at = self.pump.clock.seconds()
+        self._started_at = self.clock.seconds()
 
     @property
     def is_on(self) -> bool:
@@ -92,7 +98,7 @@ class BackupProgress(PumpObserver):
         for member, age, report in self._other_reports():
             if report is None or report.url_digest != self._digest:
                 continue
-            is_leader = member == self.pump.leader
+            is_leader = member == self.raft.leader
             if report.history and (is_leader or not self.history):
                 self.history = report.history
             if is_leader:
@@ -102,7 +108,7 @@ class BackupProgress(PumpObserver):
             # A member that has restarted may learn from anyone, since the leader may
             # have restarted too, and be unable to reach the storage.
             if report.age_ms is not None and (is_leader or not self.index):
-                sent_at = self.pump.clock.seconds() - age
+                sent_at = self.clock.seconds() - age
                 self.index, self.revision = report.index, report.revision
                 self.complete_at = sent_at - report.age_ms / 1000
                 self.gaps = report.gaps
@@ -111,7 +117,7 @@ class BackupProgress(PumpObserver):
 
     def _other_reports(self) -> Iterator[tuple[int, float, BackupReport | None]]:
         """Yield each other member's id, and its recent report's age and backup part."""
-        for member in sorted(self.pump.store.members.keys() - {self.pump.node_id}):
+        for member in sorted(self.store.members.keys() - {self.raft.node_id}):
             if found := self.latest_report(member):
                 yield member, found[0], found[1].backup
 
@@ -125,7 +131,7 @@ class BackupProgress(PumpObserver):
     def _age(self, since: float | None) -> float | None:
         if since is None:
             return None
-        return round(max(0.0, self.pump.clock.seconds() - since), 3)
+        return round(max(0.0, self.clock.seconds() - since), 3)
 
     def full_age(self) -> float | None:
         """The age of the newest full backup in seconds; None if unknown."""
@@ -153,7 +159,7 @@ class BackupProgress(PumpObserver):
         if not self.is_on:
             return None
         return BackupStatus(
-            url=self.pump.settings.backup_url,
+            url=self.settings.backup_url,
             age_seconds=self._age(self.complete_at),
             revision=self.revision,
             full_age_seconds=self.full_age(),
@@ -161,13 +167,13 @@ class BackupProgress(PumpObserver):
             error=self.error or None,
             warning=next(self._other_warnings(), None),
             history=self.history or None,
-            encrypted=bool(self.pump.settings.backup_recipients),
+            encrypted=bool(self.settings.backup_recipients),
         )
 
     def unprotected_seconds(self) -> float:
         """The backup's age, or the time since this member's start if it knows none."""
         since = self._started_at if self.complete_at is None else self.complete_at
-        return max(0.0, self.pump.clock.seconds() - since)
+        return max(0.0, self.clock.seconds() - since)
 
     def warnings(self) -> Iterator[str]:
         """Yield a sentence for each problem of continuous backup."""
@@ -179,7 +185,7 @@ class BackupProgress(PumpObserver):
         yield from self._option_warnings()
         if not self.is_on:
             return
-        settings, seconds = self.pump.settings, self.unprotected_seconds()
+        settings, seconds = self.settings, self.unprotected_seconds()
         if self.notice:
             yield self.notice
         if seconds > settings.backup_interval + OLD_SECONDS:
@@ -187,7 +193,7 @@ class BackupProgress(PumpObserver):
                 f"no backup to {settings.backup_url} has been completed for"
                 f" {seconds:.0f} seconds: check the storage and the leader's log"
             )
-        if self.is_unshared and self.pump.leading:
+        if self.is_unshared and self.raft.leading:
             yield (
                 f"{settings.backup_url} lacked what an earlier leader had stored there."
                 "  If each machine has its own directory, each holds only the periods"
@@ -201,14 +207,14 @@ class BackupProgress(PumpObserver):
             member: None if report is None else report.url_digest
             for member, _, report in self._other_reports()
         }
-        digests[self.pump.node_id] = self._digest
+        digests[self.raft.node_id] = self._digest
         if len(set(digests.values())) == 1:
             return
         advice = "give all members the same --backup-url"
         lacking = sorted(member for member in digests if digests[member] is None)
-        if self.pump.leader in lacking:
+        if self.raft.leader in lacking:
             yield (
-                f"nothing is backed up, because the leader, member {self.pump.leader},"
+                f"nothing is backed up, because the leader, member {self.raft.leader},"
                 f" has no --backup-url: {advice}"
             )
         elif lacking:

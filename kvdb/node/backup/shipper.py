@@ -29,10 +29,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Coroutine
+from random import Random
 from typing import Any, Final
 
 from attrs import define, field
 from twisted.internet.defer import Deferred, DeferredList, succeed
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -47,7 +49,7 @@ from kvdb.backup.link import (
 from kvdb.backup.place import Claimant
 from kvdb.backup.retention import Retention
 from kvdb.database import DatabaseError
-from kvdb.health import Ability
+from kvdb.health import Ability, Health
 from kvdb.node.backup.destination import (
     BackupDestination,
     BackupFailed,
@@ -56,12 +58,15 @@ from kvdb.node.backup.destination import (
 )
 from kvdb.node.backup.online import Backups, OpenBackup
 from kvdb.node.backup.progress import WITNESS_ENTRIES, BackupProgress
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.raft_state import RaftObserver, RaftState
+from kvdb.node.settings import NodeSettings
 from kvdb.node.timestamps import time_ms_of
 from kvdb.raft.messages import Entry
 from kvdb.raft.storage import LogCompacted
 from kvdb.store.engine.base import EngineError
 from kvdb.store.snapshots.backup_view import without_token_key
+from kvdb.store.store import Store
+from kvdb.wal.log import WriteAheadLog
 from kvdb.wal.segment import CorruptLog
 
 log = Logger(namespace="kvdb.node")
@@ -148,7 +153,7 @@ class _Upload:
 
 
 @define(slots=True, eq=False)
-class BackupShipper(PumpObserver):
+class BackupShipper(RaftObserver):
     """
     Keeps the continuous backup in `destination` current while this member leads.
 
@@ -157,7 +162,15 @@ class BackupShipper(PumpObserver):
     @ivar is_upgraded: returns whether all members know layout 2.
     """
 
-    pump: Pump
+    clock: IReactorTime
+    time_of_day: Callable[[], float]
+    random: Random
+    settings: NodeSettings
+    store: Store
+    log: WriteAheadLog
+    raft: RaftState
+    health: Health
+    read_barrier: Callable[[], Deferred[None]]
     backups: Backups
     destination: BackupDestination
     progress: BackupProgress
@@ -203,13 +216,13 @@ class BackupShipper(PumpObserver):
 
     def ticked(self) -> None:
         """On the leader, start the uploads that are due."""
-        pump, now = self.pump, self.pump.clock.seconds()
+        now = self.clock.seconds()
         if self._owed is not None and "segments" not in self._tasks:
             owed, self._owed = self._owed, None
-            if not pump.leading and not self._is_finishing:
+            if not self.raft.leading and not self._is_finishing:
                 self._start("segments", "segments", self._ship_last(owed))
         # Until a leader has applied an entry of its term, it may lack committed ones.
-        if not pump.leading or pump.store.applied_term != pump.term:
+        if not self.raft.leading or self.store.applied_term != self.raft.term:
             return
         self._led_at = now
         if self._is_finishing or not self._instances():
@@ -229,20 +242,20 @@ class BackupShipper(PumpObserver):
     def leader_changed(self) -> None:
         """Forget the state of the storage, which another leader may change."""
         if self._claimed is not None:
-            self._owed = self.pump.store.applied_index, self.pump.store.revision
+            self._owed = self.store.applied_index, self.store.revision
             self._led_until = self._owed
-        self._waits_until = self.pump.clock.seconds() + PREDECESSOR_SECONDS
+        self._waits_until = self.clock.seconds() + PREDECESSOR_SECONDS
         self._claimed = None
         self._next_round = self._next_prune = -math.inf
         self._errors.clear()
         self._abort_upload()
 
     def _instances(self) -> frozenset[int]:
-        members = self.pump.store.members.values()
+        members = self.store.members.values()
         return frozenset(one.instance_id for one in members if one.instance_id)
 
     def _is_round_due(self) -> bool:
-        if self.pump.clock.seconds() >= self._next_round:
+        if self.clock.seconds() >= self._next_round:
             return True
         # After an error, wait for the interval.
         return self._claimed is not None and self._has_backlog()
@@ -250,18 +263,18 @@ class BackupShipper(PumpObserver):
     def _has_backlog(self) -> bool:
         if self._cursor is None:
             return False
-        wal, applied = self.pump.log, self.pump.store.applied_index
+        wal, applied = self.log, self.store.applied_index
         return wal.bytes_between(self._cursor, applied) >= SHIP_EARLY_BYTES
 
     def _is_full_due(self) -> bool:
         return (
-            self.pump.clock.seconds() >= self._next_full
-            and self.pump.health.allows(Ability.BACKUP)
+            self.clock.seconds() >= self._next_full
+            and self.health.allows(Ability.BACKUP)
             and self._needs_full()
         )
 
     def _needs_full(self) -> bool:
-        pump, now = self.pump, self.pump.clock.seconds()
+        now = self.clock.seconds()
         if self._full_index is None or self.progress.full_at is None:
             return True
         age = now - self.progress.full_at
@@ -269,10 +282,10 @@ class BackupShipper(PumpObserver):
             if self.progress.members_agree():
                 return True
             # One member that lacks the option must not expose the whole store at once.
-            if pump.settings.backup_recipients and age >= DISAGREEMENT_SECONDS:
+            if self.settings.backup_recipients and age >= DISAGREEMENT_SECONDS:
                 return True
-        is_old = age >= pump.settings.backup_full_interval
-        return is_old and pump.store.applied_index > self._full_index
+        is_old = age >= self.settings.backup_full_interval
+        return is_old and self.store.applied_index > self._full_index
 
     def _has_new_recipients(self) -> bool:
         """Whether the recipients have changed since the chain's newest full backup."""
@@ -310,7 +323,7 @@ class BackupShipper(PumpObserver):
                 log.warn("continuous backup fails ({step}): {why}", step=step, why=why)
             else:
                 log.failure("continuous backup fails ({step})", failure, step=step)
-        if self.pump.leading:
+        if self.raft.leading:
             # The other steps wait while segments fail, so their errors may be outdated.
             first = next(iter(self._errors.values()), "")
             self.progress.error = self._errors.get("segments", first)
@@ -319,8 +332,8 @@ class BackupShipper(PumpObserver):
 
     async def _ship_round(self) -> None:
         """Bring the chain up to date with what this member has applied."""
-        now = self.pump.clock.seconds()
-        self._next_round = now + self.pump.settings.backup_interval
+        now = self.clock.seconds()
+        self._next_round = now + self.settings.backup_interval
         checks = now >= self._next_check
         try:
             if self._is_claim_due() or (checks and await self._has_changed()):
@@ -349,7 +362,7 @@ class BackupShipper(PumpObserver):
         return not is_unchanged
 
     def _is_claim_due(self) -> bool:
-        if self.pump.clock.seconds() >= self._next_claim:
+        if self.clock.seconds() >= self._next_claim:
             return True
         if self._claimed is not None and self.is_upgraded() > self._was_upgraded:
             return not self._is_finishing
@@ -358,7 +371,7 @@ class BackupShipper(PumpObserver):
 
     async def _claim(self) -> None:
         """Check that the storage is this cluster's, and continue where it ends."""
-        pump, instances, term = self.pump, self._instances(), self.pump.term
+        instances, term = self._instances(), self.raft.term
         upload = self._active_upload()
         self._claimed = None  # so that no full backup begins meanwhile
         found, is_own = await self._find_history(instances)
@@ -382,7 +395,7 @@ class BackupShipper(PumpObserver):
             is_short = self.progress.index > (end.index if end else 0)
             self.progress.is_unshared = is_short and not found.notice
         self._claimed = instances
-        self._next_claim = pump.clock.seconds() + CLAIM_SECONDS
+        self._next_claim = self.clock.seconds() + CLAIM_SECONDS
         # `end` may lack a full backup that has ended meanwhile, and it lacks the chain
         # whose first full backup is still being uploaded.
         if upload is None or (upload is self._upload and self._full_index is not None):
@@ -394,19 +407,18 @@ class BackupShipper(PumpObserver):
 
     async def _find_history(self, instances: frozenset[int]) -> tuple[Claimed, bool]:
         """Claim this cluster's history, and say whether the log confirms its end."""
-        pump = self.pump
         while True:
             self._was_upgraded = self.is_upgraded()
             claimant = Claimant(
                 is_upgraded=self._was_upgraded,
                 has_backed_up=self.progress.index > 0,
                 foreign=frozenset(self._foreign),
-                random_bits=pump.random.getrandbits(16),
-                recipients=pump.settings.backup_recipients,
-                applied_index=pump.store.applied_index,
+                random_bits=self.random.getrandbits(16),
+                recipients=self.settings.backup_recipients,
+                applied_index=self.store.applied_index,
             )
             found = await self.destination.claim(
-                pump.store.cluster_id, instances, claimant
+                self.store.cluster_id, instances, claimant
             )
             self._check_running()
             is_own = found.end is None or await self._is_own(found.end)
@@ -417,15 +429,14 @@ class BackupShipper(PumpObserver):
 
     async def _is_own(self, end: ChainEnd) -> bool | None:
         """Whether the chain has this cluster's entries; None if the log cannot tell."""
-        pump = self.pump
-        if end.index > pump.store.applied_index:
+        if end.index > self.store.applied_index:
             # Either a newer leader has stored that, or a copy of this cluster.
             try:
-                await pump.read_barrier()
+                await self.read_barrier()
             except DatabaseError:
                 raise _Abandoned from None
             self._check_running()
-        if end.is_forked or end.index > pump.store.applied_index:
+        if end.is_forked or end.index > self.store.applied_index:
             return False
         if not end.link:
             return end.last_entry is None or not self._has_other_entry(end.last_entry)
@@ -440,7 +451,7 @@ class BackupShipper(PumpObserver):
         """
         try:
             for at in range(index, max(index - WITNESS_ENTRIES, 0), -1):
-                if (entry := self.pump.log.entries(at, at + 1, 0)[0]).data:
+                if (entry := self.log.entries(at, at + 1, 0)[0]).data:
                     return without_token_key(entry)
         except (LogCompacted, CorruptLog):
             pass
@@ -451,23 +462,23 @@ class BackupShipper(PumpObserver):
 
     def _has_other_entry(self, stored: Entry) -> bool:
         """Whether this member has applied another entry at the index of `stored`."""
-        if stored.index > self.pump.store.applied_index:
+        if stored.index > self.store.applied_index:
             return False
         try:
-            own = self.pump.log.entries(stored.index, stored.index + 1, 0)[0]
+            own = self.log.entries(stored.index, stored.index + 1, 0)[0]
             return without_token_key(own) != without_token_key(stored)
         except (LogCompacted, CorruptLog):
             return False  # then a gap follows, and a new chain begins
 
     def _continue_at(self, end: ChainEnd | None, is_own: bool) -> None:
-        progress, now = self.progress, self.pump.clock.seconds()
+        progress, now = self.progress, self.clock.seconds()
         if end is None:
             # Nothing can be restored until a full backup is stored.
             progress.complete_at = progress.full_at = None
             progress.revision = 0
             self._end_chain()
             return
-        is_beyond_log = end.index < self.pump.log.first_index() - 1
+        is_beyond_log = end.index < self.log.first_index() - 1
         if (is_beyond_log or not is_own) and now < self._waits_until:
             self._claimed = None
             raise _Abandoned
@@ -485,13 +496,13 @@ class BackupShipper(PumpObserver):
         # A failed upload may have left a truncated segment.  An encrypted one cannot be
         # checked, so its entries are sent again.
         may_be_truncated = (
-            bool(self.pump.settings.backup_recipients)
+            bool(self.settings.backup_recipients)
             and end.index == self._unconfirmed_index
             and chain_of(end.link) == chain_of(self._link)
         )
         keeps_cursor = (
             cursor is not None
-            and self.pump.log.first_index() - 1 <= cursor < end.index
+            and self.log.first_index() - 1 <= cursor < end.index
             and (is_saved_by_hand or may_be_truncated)
         )
         if end.index != cursor:
@@ -507,12 +518,12 @@ class BackupShipper(PumpObserver):
 
     def _clock_time(self, time_ms: int) -> float:
         """Convert a past time of day to the time of the member's monotonic clock."""
-        age = max(0.0, self.pump.time_of_day() - time_ms / 1000)
-        return self.pump.clock.seconds() - age
+        age = max(0.0, self.time_of_day() - time_ms / 1000)
+        return self.clock.seconds() - age
 
     def _content(self) -> object:
         """A value that changes whenever keys, accounts, members or leases change."""
-        store = self.pump.store
+        store = self.store
         leases = store.leases.by_id
         newest_lease = next(reversed(leases), 0)
         # A new member lacks the earlier entries, and could not ship them as the leader.
@@ -521,7 +532,7 @@ class BackupShipper(PumpObserver):
 
     async def _ship_applied(self, end: tuple[int, int] | None = None) -> None:
         """Ship all applied entries, or those up to the index and revision `end`."""
-        store, now = self.pump.store, self.pump.clock.seconds()
+        store, now = self.store, self.clock.seconds()
         last, revision = end or (store.applied_index, store.revision)
         content = self._content()
         is_quiet = (
@@ -543,7 +554,7 @@ class BackupShipper(PumpObserver):
             link = await self.destination.put_segment(
                 entries,
                 revision if entries[-1].index == last else None,
-                time_ms_of(self.pump.time_of_day()),
+                time_ms_of(self.time_of_day()),
                 parent,
             )
             self._unconfirmed_index = None
@@ -572,13 +583,13 @@ class BackupShipper(PumpObserver):
         entries: list[Entry] = []
         size = 0
         while True:
-            more = self.pump.log.entries(first, last + 1, SHIP_SLICE_BYTES)
+            more = self.log.entries(first, last + 1, SHIP_SLICE_BYTES)
             entries += map(without_token_key, more)
             first += len(more)
             size += sum([entry.size for entry in more])
             if first > last or size + SHIP_SLICE_BYTES > MAX_SHIPPED_BYTES:
                 return entries
-            await deferLater(self.pump.clock, 0)
+            await deferLater(self.clock, 0)
             self._check_running()
 
     def _note_complete(self, index: int, revision: int, at: float) -> None:
@@ -602,14 +613,14 @@ class BackupShipper(PumpObserver):
     # Full backups and pruning.
 
     async def _take_full(self) -> None:
-        clock, index = self.pump.clock, self.pump.store.applied_index
+        clock, index = self.clock, self.store.applied_index
         begun = clock.seconds()
         upload = self._upload = _Upload(self.backups.open_backup(), begun, index)
         begins_chain = self._full_index is None
         if begins_chain:
             # Segments follow at once: the log could not keep all entries that are
             # written while a large store is uploaded.
-            chain = new_chain(self.pump.random.getrandbits(32))
+            chain = new_chain(self.random.getrandbits(32))
             self._cursor, self._link = index, self._first_link(chain, index)
         self._link_upload()
 
@@ -646,7 +657,7 @@ class BackupShipper(PumpObserver):
         log.info(
             "stored a full backup of revision {revision} in {url}",
             revision=upload.backup.revision,
-            url=self.pump.settings.backup_url,
+            url=self.settings.backup_url,
         )
 
     async def _await_segments(self, upload: _Upload) -> str:
@@ -662,7 +673,7 @@ class BackupShipper(PumpObserver):
                 raise _Abandoned  # a claim has moved the cursor past it
             if self._claimed is not None:  # after an error, wait for the interval
                 self._next_round = self._quiet_until = -math.inf
-            await deferLater(self.pump.clock, self.pump.settings.tick)
+            await deferLater(self.clock, self.settings.tick)
         raise upload.aborted
 
     def _active_upload(self) -> _Upload | None:
@@ -674,20 +685,19 @@ class BackupShipper(PumpObserver):
             self._upload.abort(_Abandoned())
 
     async def _prune(self) -> None:
-        pump = self.pump
-        oldest = pump.time_of_day() - pump.settings.backup_retention
+        oldest = self.time_of_day() - self.settings.backup_retention
         retention = self._retention()
         try:
             gaps = await self.destination.prune(time_ms_of(oldest), retention)
         except Exception:
-            self._next_prune = pump.clock.seconds() + self._prune_retry_seconds
+            self._next_prune = self.clock.seconds() + self._prune_retry_seconds
             self._prune_retry_seconds = _doubled(self._prune_retry_seconds)
             raise
         self.progress.gaps, self._prune_retry_seconds = gaps, 1.0
-        self._next_prune = pump.clock.seconds() + PRUNE_SECONDS
+        self._next_prune = self.clock.seconds() + PRUNE_SECONDS
 
     def _retention(self) -> Retention:
-        settings, now = self.pump.settings, self.pump.clock.seconds()
+        settings, now = self.settings, self.clock.seconds()
         for index, since in [*self._known_since.items()]:
             if now - since >= settings.backup_retention:
                 self._old_index = max(self._old_index, index)
@@ -705,11 +715,11 @@ class BackupShipper(PumpObserver):
         Ship the remaining entries before the member stops, if it is or just was the
         leader.  The result fires within `LAST_UPLOAD_SECONDS`, and never fails.
         """
-        clock = self.pump.clock
+        clock = self.clock
         self._is_finishing = True
         self._abort_upload()
         has_led = clock.seconds() - self._led_at < RECENT_LEADER_SECONDS
-        if not (self.pump.running and (has_led or self.pump.leading)):
+        if not (self.raft.running and (has_led or self.raft.leading)):
             return succeed(None)
         finished: Deferred[None] = Deferred()
 
@@ -727,7 +737,7 @@ class BackupShipper(PumpObserver):
         if "segments" in self._tasks:
             await self._tasks["segments"]
         self._check_running()
-        if not self.pump.leading and not self.progress.members_agree():
+        if not self.raft.leading and not self.progress.members_agree():
             # Later entries would follow the successor's full backup, but be encrypted
             # to other keys.
             self._start("segments", "segments", self._ship_last(self._led_until))

@@ -22,7 +22,10 @@ from attrs import define
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.health import Ability, Health
+from kvdb.node.elections.election_timer import ElectionTimer
+from kvdb.node.raft_state import RaftControl, RaftObserver
+from kvdb.node.settings import NodeSettings
 from kvdb.raft.messages import NO_NODE
 
 log = Logger(namespace="kvdb.node")
@@ -46,12 +49,15 @@ starts in quick succession once it knows that its leader's process has exited.""
 
 
 @define(slots=True, eq=False)
-class Failover(PumpObserver):
+class Failover(RaftObserver):
     """Starts an election early when the leader's process is known to have exited."""
 
-    pump: Pump
     clock: IReactorTime
     random: Random
+    settings: NodeSettings
+    raft: RaftControl
+    health: Health
+    election_timer: ElectionTimer
     _campaigns_left: int = 0
     _term: int = 0
     _next_campaign: IDelayedCall | None = None
@@ -60,17 +66,16 @@ class Failover(PumpObserver):
         """
         Schedule an election if `node_id`, whose process has exited, was the leader.
         """
-        pump = self.pump
-        if not pump.running or pump.leading or pump.leader != node_id:
+        if not self.raft.running or self.raft.leading or self.raft.leader != node_id:
             return
         log.info(
             "the leader, member {leader}, has disconnected and refuses connections:"
             " starting an election",
             leader=node_id,
         )
-        pump.forget_leader()
+        self.raft.forget_leader()
         self._campaigns_left = MAX_CAMPAIGNS
-        self._term = pump.term
+        self._term = self.raft.term
         self._schedule_campaign(self.random.uniform(0, FIRST_SECONDS))
 
     def _schedule_campaign(self, seconds: float) -> None:
@@ -79,14 +84,17 @@ class Failover(PumpObserver):
 
     def _campaign(self) -> None:
         self._next_campaign = None
-        pump = self.pump
-        if not pump.running or pump.leader != NO_NODE or not pump.may_campaign:
+        if (
+            not self.raft.running
+            or self.raft.leader != NO_NODE
+            or not self.health.allows(Ability.CAMPAIGN)
+        ):
             return
-        term = pump.term
-        if term == self._term and not pump.election_timer.awaits_votes:
-            pump.campaign()
+        term = self.raft.term
+        if term == self._term and not self.election_timer.awaits_votes:
+            self.raft.campaign()
         # Otherwise an election is in flight: let it finish.
-        self._term = pump.term
+        self._term = self.raft.term
         self._campaigns_left -= 1
         if self._campaigns_left:
             self._schedule_campaign(self.random.uniform(*NEXT_SECONDS))
@@ -101,12 +109,12 @@ class Failover(PumpObserver):
             self._next_campaign = None
 
     def ticked(self) -> None:
-        pump, core = self.pump, self.pump.raw_node.raft
-        patience = LEARNER_PATIENCE * pump.settings.election_ticks
+        core = self.raft.core
+        patience = LEARNER_PATIENCE * self.settings.election_ticks
         is_silent = core.leader != NO_NODE and core.election_elapsed >= patience
-        if is_silent and pump.status().is_learner:
-            pump.forget_leader()
+        if is_silent and self.raft.status().is_learner:
+            self.raft.forget_leader()
 
     def leader_changed(self) -> None:
-        if self.pump.leader != NO_NODE:
+        if self.raft.leader != NO_NODE:
             self.stop()

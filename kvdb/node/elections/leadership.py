@@ -33,16 +33,20 @@ from typing import Final
 
 from attrs import define, field
 from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.database import MembershipRefused, NoLeader, Unavailable, UnknownMember
-from kvdb.health import Fitness, fitness_of
+from kvdb.health import Fitness, Health, fitness_of
 from kvdb.node.elections.priorities import Priorities
+from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.reports import Reports
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.raft_state import RaftControl, RaftObserver
+from kvdb.node.settings import NodeSettings
 from kvdb.raft.messages import NO_NODE
 from kvdb.store.membership.member_rules import voters_of
+from kvdb.store.store import Store
 
 log = Logger(namespace="kvdb.node")
 
@@ -74,7 +78,7 @@ def _log_failed_transfer(failure: Failure) -> None:
 
 
 @define(slots=True, eq=False)
-class Leadership(PumpObserver):
+class Leadership(RaftObserver):
     """
     Transfers leadership on request, before a stop, away from an unhealthy leader, and
     to a member with a higher priority.
@@ -83,7 +87,12 @@ class Leadership(PumpObserver):
     @ivar round_trip: returns the round-trip time to a member in seconds, if known.
     """
 
-    pump: Pump
+    clock: IReactorTime
+    settings: NodeSettings
+    store: Store
+    raft: RaftControl
+    health: Health
+    disk: DiskHealth
     reports: Reports
     connected: Callable[[], Collection[int]]
     priorities: Priorities
@@ -104,11 +113,11 @@ class Leadership(PumpObserver):
             to = self._target(to)
         except (MembershipRefused, Unavailable) as error:
             return fail(error)
-        if to == self.pump.leader:
+        if to == self.raft.leader:
             return succeed(to)
         changed: Deferred[int] = Deferred()
-        self._transfers.append((self.pump.clock.seconds(), to, changed))
-        self.pump.transfer_leadership(to)
+        self._transfers.append((self.clock.seconds(), to, changed))
+        self.raft.transfer_leadership(to)
         return changed
 
     def transfer_on_request(self, to: int | None) -> Deferred[int]:
@@ -123,21 +132,21 @@ class Leadership(PumpObserver):
     def _target(self, to: int | None) -> int:
         if to is None:
             to = self.successor()
-        elif to not in self.pump.store.members:
+        elif to not in self.store.members:
             raise UnknownMember(f"member {to} is not in the cluster")
         elif to not in self._voters():
             raise MembershipRefused(
                 f"member {to} is a learner, and cannot lead",
                 "Promote it first (kvdbctl member promote)."
-                if self.pump.store.members[to].replica
+                if self.store.members[to].replica
                 else "It is made a voter once it has caught up.",
             )
-        if self.pump.leader == NO_NODE:
+        if self.raft.leader == NO_NODE:
             raise NoLeader("no leader is known", "Retry.")
         return to
 
     def _voters(self) -> set[int]:
-        return voters_of(self.pump.store.conf_state)
+        return voters_of(self.store.conf_state)
 
     def successor(self, among: AbstractSet[int] | None = None) -> int:
         """
@@ -148,22 +157,22 @@ class Leadership(PumpObserver):
         @param among: if given, only these members are considered.
         @raise Unavailable: there is no such voter.
         """
-        others = sorted(self._voters() - {self.pump.leader})
+        others = sorted(self._voters() - {self.raft.leader})
         if among is not None:
             others = [node for node in others if node in among]
         if not others:
             raise Unavailable("there is no other voter to transfer leadership to")
         connected = self.connected()
-        reached = {*connected, self.pump.node_id}
+        reached = {*connected, self.raft.node_id}
         fitness = {n: self.reports.fitness(n) for n in others if n in reached}
         best = max(fitness.values(), default=None)
         others = [n for n in fitness if fitness[n] is best] or others
-        if not self.pump.leading:
-            own = self.pump.node_id
+        if not self.raft.leading:
+            own = self.raft.node_id
             return max(
                 others, key=lambda n: (self._priority(n), n == own, n in connected, -n)
             )
-        progress = self.pump.status().progress
+        progress = self.raft.status().progress
         return max(
             others,
             key=lambda node: (
@@ -204,15 +213,15 @@ class Leadership(PumpObserver):
         Transfer leadership if this member leads and another member can.  The result
         fires when the transfer is done or has failed, within an election timeout.
         """
-        if not self.pump.leading or not self.pump.running:
+        if not self.raft.leading or not self.raft.running:
             return succeed(None)
         done = self.transfer(None).addTimeout(
-            self.pump.settings.election_timeout, self.pump.clock, _not_taken_over
+            self.settings.election_timeout, self.clock, _not_taken_over
         )
         return done.addCallbacks(lambda _: None, _log_failed_transfer)
 
     def leader_changed(self) -> None:
-        leader = self.pump.leader
+        leader = self.raft.leader
         if leader == NO_NODE:
             return
         self.priorities.leader_changed()
@@ -227,18 +236,18 @@ class Leadership(PumpObserver):
 
     def _patience(self, to: int) -> float:
         """The seconds after which a transfer to the member `to` counts as failed."""
-        pump, settings = self.pump, self.pump.settings
+        settings = self.settings
         # An election needs two syncs in a row.
         if (
-            pump.leader == NO_NODE
-            or pump.disk.is_slow
+            self.raft.leader == NO_NODE
+            or self.disk.is_slow
             or self.reports.fitness(to) is Fitness.SLOW
         ):
             return max(settings.election_timeout, settings.request_timeout)
         return settings.election_timeout
 
     def ticked(self) -> None:
-        now = self.pump.clock.seconds()
+        now = self.clock.seconds()
         awaited, self._transfers = self._transfers, []
         for began, to, changed in awaited:
             if changed.called:
@@ -252,14 +261,14 @@ class Leadership(PumpObserver):
         self.reports.leads.ticked()
         self.priorities.ticked()
         self._yield_if_unfit(now)
-        if self.pump.leading and (preferred := self.priorities.preferred()):
+        if self.raft.leading and (preferred := self.priorities.preferred()):
             self._yield_to_priority(preferred)
 
     def _yield_to_priority(self, preferred: AbstractSet[int]) -> None:
         """Transfer leadership to the best of `preferred` that can take over at once."""
-        if self._transfers or self.pump.raw_node.raft.transferee != NO_NODE:
+        if self._transfers or self.raft.core.transferee != NO_NODE:
             return
-        progress = self.pump.status().progress
+        progress = self.raft.status().progress
         ready = {
             node
             for node in preferred & self._voters()
@@ -283,7 +292,7 @@ class Leadership(PumpObserver):
         self.transfer(to).addErrback(failed)
 
     def _yield_if_unfit(self, now: float) -> None:
-        if not self.pump.leading or self._own_fitness() is Fitness.FIT:
+        if not self.raft.leading or self._own_fitness() is Fitness.FIT:
             self._retry_at, self._unfit_since = 0.0, None
             return
         if self._unfit_since is None:
@@ -294,13 +303,13 @@ class Leadership(PumpObserver):
             has_failed, self._retry_at = self._retry_at > 0, now + AGAIN_SECONDS
             if has_failed and self._is_better_without_leader(fitter):
                 log.warn("stepping down, because the disk hangs and a transfer failed")
-                self.pump.step_down()
+                self.raft.step_down()
             else:
                 self._transfer_to(self.successor(fitter))
 
     def _own_fitness(self) -> Fitness:
         """How good a leader this member is, by its conditions and its peers' leads."""
-        own, voters = fitness_of(self.pump.health.conditions), self._voters()
+        own, voters = fitness_of(self.health.conditions), self._voters()
         faster = sum(map(self.reports.leads.is_steadily_faster, voters))
         return min(own, Fitness.BEHIND) if faster > len(voters) // 2 else own
 
@@ -310,10 +319,10 @@ class Leadership(PumpObserver):
         leader by themselves.  A transfer to a slow disk may never succeed under steady
         writes, because the successor must have synced the whole log in time.
         """
-        disk = self.pump.disk
+        disk = self.disk
         return (
             disk.is_hung
-            and disk.stalled_for >= self.pump.settings.request_timeout
+            and disk.stalled_for >= self.settings.request_timeout
             and len(fitter) > len(self._voters()) // 2
         )
 
@@ -324,15 +333,15 @@ class Leadership(PumpObserver):
 
         @param unfit_seconds: how long this member has been unhealthy as the leader.
         """
-        pump, own = self.pump, self._own_fitness()
-        if own is Fitness.SLOW and not pump.disk.stalled_for:
+        own = self._own_fitness()
+        if own is Fitness.SLOW and not self.disk.stalled_for:
             return set()  # the slowness may be over
         voters = self._voters()
-        reached = {pump.node_id, *self.reports.connected()}
+        reached = {self.raft.node_id, *self.reports.connected()}
         able = voters & {n for n in reached if self._could_vote(n)}
         fitter = {
             node
-            for node in able - {pump.node_id}
+            for node in able - {self.raft.node_id}
             if self.reports.fitness(node) > own
             and len(able & self._reached(node)) > len(voters) // 2
         }
@@ -347,7 +356,7 @@ class Leadership(PumpObserver):
         if own is not Fitness.SLOW:
             return fitter
         # Disks often become slow together, and an older report would not show that yet.
-        oldest = unfit_seconds - REPORT_DELAY * pump.settings.election_timeout
+        oldest = unfit_seconds - REPORT_DELAY * self.settings.election_timeout
         ages = {n: found[0] for n in fitter if (found := self.reports.latest(n))}
         fast = {node for node, age in ages.items() if age <= oldest}
         # Without a majority of fast disks, commits are as slow under any leader, and
@@ -358,8 +367,7 @@ class Leadership(PumpObserver):
         log.warn(
             "transferring leadership to member {to}, because this member is unfit to"
             " lead: {state}",
-            state=", ".join(self.pump.health.names())
-            or "it applies entries too slowly",
+            state=", ".join(self.health.names()) or "it applies entries too slowly",
             to=to,
         )
         self.transfer(to).addErrback(_log_failed_transfer)

@@ -24,13 +24,16 @@ from collections.abc import Callable
 from typing import Final
 
 from attrs import define, field
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from kvdb.node.health.reports import Reports
 from kvdb.node.leases.working_time import WorkingTime
-from kvdb.node.pump import Pump
+from kvdb.node.raft_state import RaftState
+from kvdb.node.settings import NodeSettings
 from kvdb.peer.report import MemberReport
 from kvdb.raft.messages import NO_NODE
+from kvdb.store.store import Store
 
 log = Logger(namespace="kvdb.node")
 
@@ -90,7 +93,10 @@ class Priorities:
     @ivar send_reports: sends this member's report to its peers at once.
     """
 
-    pump: Pump
+    clock: IReactorTime
+    settings: NodeSettings
+    store: Store
+    raft: RaftState
     reports: Reports
     send_reports: Callable[[], None]
     working_time: WorkingTime
@@ -103,53 +109,51 @@ class Priorities:
 
     def configured(self, node: int) -> int:
         """The last known `--leader-priority` of the member `node`; 0 if unknown."""
-        if node == self.pump.node_id:
-            return self.pump.settings.leader_priority
+        if node == self.raft.node_id:
+            return self.settings.leader_priority
         standing = self._standings.get(node)
         return 0 if standing is None else standing.priority
 
     def earned(self, node: int) -> int:
         """The priority of the member `node` if its waiting time is over, or else 0."""
-        if node == self.pump.node_id:
+        if node == self.raft.node_id:
             return self.configured(node)
         standing = self._standings.get(node)
         if standing is None or standing.current_since is None:
             return 0
-        waited = self.pump.clock.seconds() - standing.current_since
+        waited = self.clock.seconds() - standing.current_since
         return standing.priority if waited >= _wait_seconds(standing) else 0
 
     def preferred(self) -> set[int]:
         """The ids of the members to which this leader should now yield."""
-        pump = self.pump
         if not self._standings:
             return set()
-        now = pump.clock.seconds()
+        now = self.clock.seconds()
         term, until = self._held
         if now < self._leader_since + WAIT_SECONDS or (
-            term == pump.term and now < until
+            term == self.raft.term and now < until
         ):
             return set()
         if self._extends_leases():
             return set()
-        own = pump.settings.leader_priority
+        own = self.settings.leader_priority
         return {node for node in self._standings if self.earned(node) > own}
 
     def _extends_leases(self) -> bool:
         """Whether the clients of leases may still be reconnecting after an outage."""
-        if not self.pump.store.leases.by_id:
+        if not self.store.leases.by_id:
             return False
         until = self.working_time.reconnect_until(HOLD_SECONDS)
         return until is not None and self.working_time.seconds() < until
 
     def received(self, sender: int, report: MemberReport) -> None:
         """Note the report of the member `sender`, which `reports` already has."""
-        pump = self.pump
         if report.chosen_term:
             self._hold(report.chosen_term)
         if not report.leader_priority:
             self._standings.pop(sender, None)
             return
-        now, applied = pump.clock.seconds(), pump.store.applied_index
+        now, applied = self.clock.seconds(), self.store.applied_index
         standing = self._standings.setdefault(
             sender, _Standing(report.leader_priority, applied)
         )
@@ -169,20 +173,20 @@ class Priorities:
     def ticked(self) -> None:
         """Notice members that have gone, and forgive old setbacks."""
         for node, standing in list(self._standings.items()):
-            if node not in self.pump.store.members:
+            if node not in self.store.members:
                 del self._standings[node]
             elif not self._is_well(node):
                 self.set_back(node)
             elif standing.setbacks and standing.well_since is not None:
-                now = self.pump.clock.seconds()
+                now = self.clock.seconds()
                 if now - standing.well_since >= FORGIVE_SECONDS:
                     standing.setbacks -= 1
                     standing.well_since = now
 
     def leader_changed(self) -> None:
         """Note that a new leader is known."""
-        former, self._leader = self._leader, self.pump.leader
-        self._leader_since = self.pump.clock.seconds()
+        former, self._leader = self._leader, self.raft.leader
+        self._leader_since = self.clock.seconds()
         # No report need show why it lost its place: a leader that its peers outrun
         # hands over without a health condition, and is fit again as a follower.
         if self.configured(former) > self.configured(self._leader):
@@ -194,7 +198,7 @@ class Priorities:
         if standing is None or standing.well_since is None:
             return
         standing.setbacks = min(standing.setbacks + 1, MAX_SETBACKS)
-        standing.setback_at = self.pump.clock.seconds()
+        standing.setback_at = self.clock.seconds()
         standing.well_since = standing.current_since = None
         log.info(
             "the leader priority of member {node} counts again once it has been fit and"
@@ -205,21 +209,19 @@ class Priorities:
 
     def note_choice(self) -> None:
         """Note that an operator has chosen the current leader, through this member."""
-        pump = self.pump
-        if self._standings or pump.settings.leader_priority:
-            self._announced = (pump.term, pump.clock.seconds() + ANNOUNCE_SECONDS)
-            self._hold(pump.term)
+        if self._standings or self.settings.leader_priority:
+            self._announced = (self.raft.term, self.clock.seconds() + ANNOUNCE_SECONDS)
+            self._hold(self.raft.term)
             # The operator's next step may be to stop this member.
             self.send_reports()
 
     def chosen_term(self) -> int:
         """The term whose leader an operator has just chosen; 0 if there is none."""
         term, until = self._announced
-        return term if self.pump.clock.seconds() < until else 0
+        return term if self.clock.seconds() < until else 0
 
     def _hold(self, term: int) -> None:
-        pump = self.pump
-        if term != pump.term or not pump.leading:
+        if term != self.raft.term or not self.raft.leading:
             return
         if term != self._held[0]:
             log.info(
@@ -227,7 +229,7 @@ class Priorities:
                 " {seconds:g} s",
                 seconds=HOLD_SECONDS,
             )
-        self._held = (term, pump.clock.seconds() + HOLD_SECONDS)
+        self._held = (term, self.clock.seconds() + HOLD_SECONDS)
 
     def _is_well(self, node: int) -> bool:
         reports = self.reports

@@ -13,7 +13,7 @@ Rules:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from attrs import define, field
@@ -21,6 +21,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from kvdb.common.recorded_times import CLOCK_WARNING
+from kvdb.store.commands import Member
 
 log = Logger(namespace="kvdb.node")
 
@@ -45,9 +46,8 @@ class Clocks:
     This member's clock, and what it knows of the clocks of the others.
 
     @ivar _own: returns the seconds since 1970 by this machine's clock.
-    @ivar _members: returns the ids of all members.
-    @ivar _replicas: returns the ids of the replicas, whose clocks are compared but do
-        not count towards a majority.
+    @ivar _members: returns all members by id.  The clocks of replicas are compared, but
+        do not count towards a majority.
     @ivar _readings: for each other member, when its last report arrived, and its recent
         times minus the monotonic times at which they arrived.
     @ivar _majority: the same difference for the time on which other members agree that
@@ -56,8 +56,7 @@ class Clocks:
 
     _clock: IReactorTime
     _own: Callable[[], float]
-    _members: Callable[[], Collection[int]]
-    _replicas: Callable[[], Collection[int]] = field(default=tuple, kw_only=True)
+    _members: Callable[[], Mapping[int, Member]]
     _readings: dict[int, tuple[float, deque[float]]] = field(factory=dict, init=False)
     _majority: float | None = field(default=None, init=False)
     _logged: set[int] = field(factory=set, init=False)
@@ -109,9 +108,10 @@ class Clocks:
                 yield _warning(node, offset)
 
     def _find_majority(self) -> None:
-        replicas, readings = self._replicas(), self._readings
+        members, readings = self._members(), self._readings
+        replicas = [node for node, one in members.items() if one.replica]
         others = sorted(max(readings[n][1]) for n in readings if n not in replicas)
-        needed = (len(self._members()) - len(replicas)) // 2 + 1
+        needed = (len(members) - len(replicas)) // 2 + 1
         self._majority = None
         for low, high in zip(others, others[needed - 1 :], strict=False):
             if high - low <= AGREEMENT_SECONDS:

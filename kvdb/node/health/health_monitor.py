@@ -18,13 +18,21 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from attrs import define, field
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger, LogLevel
 
 from kvdb.health import Ability, Condition, Health
+from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.lag import BEHIND_PATIENCE, Lag
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.raft_state import RaftControl, RaftObserver
+from kvdb.node.settings import NodeSettings
+from kvdb.node.storage.log_and_store import LogAndStore
+from kvdb.node.storage.log_writer import LogWriter
+from kvdb.node.writes.write_gate import WriteGate
 from kvdb.raft.messages import NO_NODE
 from kvdb.store.membership.founding import FIRST_REVISION
+from kvdb.store.store import Store
 from kvdb.store.store_state import BOOTSTRAP_INDEX
 
 log = Logger(namespace="kvdb.node")
@@ -57,12 +65,11 @@ logged in more detail by the code that detects them."""
 
 
 @define(slots=True, eq=False)
-class HealthMonitor(PumpObserver):
+class HealthMonitor(RaftObserver):
     """
     Detects what is wrong with this member, such as a full disk or a missing leader, and
     records those conditions in its `Health`.
 
-    @ivar reports: unused; programs for release 0.3.0 pass it by position.
     @ivar is_leaving: returns whether this member was removed from the cluster.
     @ivar caught_up: called once, when the member has applied everything that the
         cluster committed before the member started.
@@ -71,9 +78,16 @@ class HealthMonitor(PumpObserver):
     @ivar why_held_back: returns why this member does not found a cluster, or None.
     """
 
+    clock: IReactorTime
+    settings: NodeSettings
+    store: Store
+    raft: RaftControl
     health: Health
-    pump: Pump
-    reports: object
+    disk: DiskHealth
+    gate: WriteGate
+    writer: LogWriter
+    read_barrier: Callable[[], Deferred[None]]
+    data: LogAndStore
     is_leaving: Callable[[], bool]
     caught_up: Callable[[], None]
     has_caught_up: bool = field(default=False, init=False)
@@ -89,22 +103,22 @@ class HealthMonitor(PumpObserver):
     _halted_for: str | None = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
-        core = self.pump.status()
+        core = self.raft.status()
         self._committed_at_start = core.commit_index
         # The commit index is not synced when it advances.  So after a power loss this
         # member may have applied, and shown to clients, any entry of its log.
         self._replay_until = core.last_index
-        settings = self.pump.settings
+        settings = self.settings
         request_ticks = round(settings.request_timeout / settings.tick)
-        self._lag = Lag(self.pump.read_barrier, settings.election_ticks, request_ticks)
+        self._lag = Lag(self.read_barrier, settings.election_ticks, request_ticks)
         self._tick_number = self._current_tick()
 
     def ticked(self) -> None:
-        self._missing_file = self._missing_file or self.pump.data.missing_file()
+        self._missing_file = self._missing_file or self.data.missing_file()
         self._measure_lag()
         if not self.has_caught_up:
             self._limit_replay()
-            if self.pump.leader != NO_NODE:
+            if self.raft.leader != NO_NODE:
                 self.ask_whether_caught_up()
         self.refresh()
 
@@ -123,7 +137,7 @@ class HealthMonitor(PumpObserver):
         Start a linearizable read (ReadIndex) whose completion shows that this member
         has applied everything that the cluster committed before the member's start.
         """
-        self.pump.read_barrier().addCallbacks(self._note_caught_up, lambda _: None)
+        self.read_barrier().addCallbacks(self._note_caught_up, lambda _: None)
 
     def _note_caught_up(self, _: None) -> None:
         if not self.has_caught_up:
@@ -138,8 +152,8 @@ class HealthMonitor(PumpObserver):
         `REPLAY_PATIENCE` election timeouts.  Its replay of the log then counts as
         complete at the commit index that it knew when it started.
         """
-        settings = self.pump.settings
-        if self.pump.leader == NO_NODE or CANNOT_APPLY & self.health.conditions.keys():
+        settings = self.settings
+        if self.raft.leader == NO_NODE or CANNOT_APPLY & self.health.conditions.keys():
             self._blocked_seconds += settings.tick
         if self._blocked_seconds >= REPLAY_PATIENCE * settings.election_timeout:
             # The only member that is left must still serve stale reads and backups.
@@ -147,29 +161,28 @@ class HealthMonitor(PumpObserver):
 
     def _measure_lag(self) -> None:
         """Find out, at each tick, whether this member keeps up with the cluster."""
-        pump = self.pump
         # A busy reactor skips ticks, and that is just when a member falls behind.  But
         # a process that was suspended has had no chance to complete its read.
         previous, self._tick_number = self._tick_number, self._current_tick()
-        if pump.leader != NO_NODE:
+        if self.raft.leader != NO_NODE:
             passed = self._tick_number - previous
-            self._lag.ticked(min(passed, pump.settings.election_ticks))
-        follows = pump.leader != NO_NODE and not pump.leading
+            self._lag.ticked(min(passed, self.settings.election_ticks))
+        follows = self.raft.leader != NO_NODE and not self.raft.leading
         if not (follows and CANNOT_APPLY & self.health.conditions.keys()):
             self._cannot_apply_since = None
         elif self._cannot_apply_since is None:
-            self._cannot_apply_since = pump.clock.seconds()
+            self._cannot_apply_since = self.clock.seconds()
 
     def _current_tick(self) -> int:
         """The time on this member's clock, in ticks."""
-        return round(self.pump.clock.seconds() / self.pump.settings.tick)
+        return round(self.clock.seconds() / self.settings.tick)
 
     def _is_behind(self) -> bool:
-        if self._lag.is_behind and self.pump.leader != NO_NODE:
+        if self._lag.is_behind and self.raft.leader != NO_NODE:
             return True
         since = self._cannot_apply_since
-        patience = BEHIND_PATIENCE * self.pump.settings.election_timeout
-        return since is not None and since <= self.pump.clock.seconds() - patience
+        patience = BEHIND_PATIENCE * self.settings.election_timeout
+        return since is not None and since <= self.clock.seconds() - patience
 
     def refresh(self) -> None:
         """
@@ -191,13 +204,13 @@ class HealthMonitor(PumpObserver):
         if begun and not self.health.allows(Ability.REPLICATE):
             # Step down instead of transferring leadership: a transfer would need this
             # member's log.
-            self.pump.step_down()
-            self.pump.forget_leader()
+            self.raft.step_down()
+            self.raft.forget_leader()
 
     def _conditions(self) -> Iterator[tuple[Condition, str]]:
         if not self.has_caught_up:
             yield from self._conditions_of_start()
-        if self.pump.leader == NO_NODE:
+        if self.raft.leader == NO_NODE:
             yield Condition.NO_LEADER, "this member knows no leader"
         if self.is_leaving():
             yield Condition.LEAVING, "this member was removed from the cluster"
@@ -211,7 +224,7 @@ class HealthMonitor(PumpObserver):
         yield from self._conditions_of_data()
 
     def _conditions_of_start(self) -> Iterator[tuple[Condition, str]]:
-        store = self.pump.store
+        store = self.store
         left = self._replay_until - store.applied_index
         if left > 0:
             yield (
@@ -232,34 +245,34 @@ class HealthMonitor(PumpObserver):
         yield Condition.CATCHING_UP, "this member has not caught up since its start"
 
     def _conditions_of_disk(self) -> Iterator[tuple[Condition, str]]:
-        pump = self.pump
-        if pump.full is not None:
+        if full := self.writer.full or self.disk.full:
             yield (
-                Condition.NO_SPACE if pump.writer.full is None else Condition.DISK_FULL,
-                f"{pump.full}; writes are refused until there is space again",
+                Condition.NO_SPACE if self.writer.full is None else Condition.DISK_FULL,
+                f"{full}; writes are refused until there is space again",
             )
-        if pump.disk.is_slow:
+        if self.disk.is_slow:
             yield (
                 Condition.DISK_SLOW,
-                f"the disk under {pump.log.directory} is slow: a sync has taken longer"
-                f" than the election timeout of {pump.settings.election_timeout:g} s",
+                f"the disk under {self.data.log.directory} is slow: a sync has taken"
+                " longer than the election timeout of"
+                f" {self.settings.election_timeout:g} s",
             )
-        if pump.disk.is_hung:
+        if self.disk.is_hung:
             yield (
                 Condition.DISK_HUNG,
-                f"the disk under {pump.log.directory} has not responded for"
-                f" {pump.disk.stalled_for:.1f} s; check the disk",
+                f"the disk under {self.data.log.directory} has not responded for"
+                f" {self.disk.stalled_for:.1f} s; check the disk",
             )
-        if pump.gate.stalled_seconds > STALL_PATIENCE * pump.settings.election_timeout:
+        if self.gate.stalled_seconds > STALL_PATIENCE * self.settings.election_timeout:
             yield (
                 Condition.ENGINE_STALLED,
-                f"the store in {pump.store.engines.directory} has accepted no writes"
-                f" for {pump.gate.stalled_seconds:.0f} s, because its disk is too slow:"
+                f"the store in {self.store.engines.directory} has accepted no writes"
+                f" for {self.gate.stalled_seconds:.0f} s, because its disk is too slow:"
                 " check the disk, or write less",
             )
 
     def _conditions_of_data(self) -> Iterator[tuple[Condition, str]]:
-        damage = self.pump.store.engine.damage.reason
+        damage = self.store.engine.damage.reason
         if damage:
             yield (
                 Condition.STORE_DAMAGED,

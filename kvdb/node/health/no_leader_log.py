@@ -17,11 +17,14 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 from attrs import define
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from kvdb.common.escaping import shell_word
 from kvdb.node.explanations import NOT_ADDED
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.raft_logger import NodeRaftLogger
+from kvdb.node.raft_state import RaftObserver, RaftState
+from kvdb.node.settings import NodeSettings
 from kvdb.raft.messages import NO_NODE
 
 log = Logger(namespace="kvdb.node")
@@ -37,7 +40,7 @@ REPEAT_SECONDS: Final = 60.0
 
 
 @define(slots=True, eq=False)
-class NoLeaderLog(PumpObserver):
+class NoLeaderLog(RaftObserver):
     """
     Warns while this member knows no leader, and says which voters it reaches.
 
@@ -48,7 +51,10 @@ class NoLeaderLog(PumpObserver):
     @ivar url: this member's peer URL.
     """
 
-    pump: Pump
+    clock: IReactorTime
+    settings: NodeSettings
+    raft: RaftState
+    core_log: NodeRaftLogger
     voters: Callable[[], Collection[int]]
     connected: Callable[[], Collection[int]]
     connected_from: Callable[[], Collection[int]]
@@ -57,18 +63,18 @@ class NoLeaderLog(PumpObserver):
     _next: float = 0.0
 
     def ticked(self) -> None:
-        now = self.pump.clock.seconds()
-        if self.pump.leader != NO_NODE:
+        now = self.clock.seconds()
+        if self.raft.leader != NO_NODE:
             self._since = None
         elif self._since is None:
             self._since = now
-            self._next = now + PATIENCE * self.pump.settings.election_timeout
+            self._next = now + PATIENCE * self.settings.election_timeout
         elif now >= self._next:
             self._next = now + REPEAT_SECONDS
             if not self.voters():
                 self._warn_not_added()
                 return
-            self.pump.core_log.repeats = True
+            self.core_log.repeats = True
             self._warn_no_leader(now - self._since)
 
     def _warn_no_leader(self, seconds: float) -> None:
@@ -84,7 +90,7 @@ class NoLeaderLog(PumpObserver):
             seconds=seconds,
             needed=len(voters) // 2 + 1,
             voters=", ".join(map(str, voters)),
-            node=self.pump.node_id,
+            node=self.raft.node_id,
             reached=", ".join(map(str, reached)) or "none of the others",
             one_way=one_way,
         )
@@ -96,8 +102,8 @@ class NoLeaderLog(PumpObserver):
         """
         if self._since is None:
             return
-        seconds = self.pump.clock.seconds() - self._since
-        is_long = seconds >= PATIENCE * self.pump.settings.election_timeout
+        seconds = self.clock.seconds() - self._since
+        is_long = seconds >= PATIENCE * self.settings.election_timeout
         if is_long and (one_way := self._one_way_text()):
             yield one_way
 
@@ -110,7 +116,7 @@ class NoLeaderLog(PumpObserver):
         silent = sorted(({*self.connected()} & {*self.voters()}) - incoming)
         if not silent:
             return ""
-        listed, node = ", ".join(map(str, silent)), self.pump.node_id
+        listed, node = ", ".join(map(str, silent)), self.raft.node_id
         if incoming:
             what = f"member {node} can connect to {listed}, but gets no connection back"
         else:
@@ -128,14 +134,14 @@ class NoLeaderLog(PumpObserver):
             "{why}.  Add it by POST /{node} with the body {url} to any member, or"
             " kvdbctl member add {node} {quoted_url}",
             why=NOT_ADDED,
-            node=self.pump.node_id,
+            node=self.raft.node_id,
             url=self.url,
             quoted_url=shell_word(self.url),
         )
 
     def leader_changed(self) -> None:
-        if self.pump.leader != NO_NODE and self.pump.core_log.repeats:
-            self.pump.core_log.repeats = False
+        if self.raft.leader != NO_NODE and self.core_log.repeats:
+            self.core_log.repeats = False
             log.info(
-                "a leader is known again: member {leader}", leader=self.pump.leader
+                "a leader is known again: member {leader}", leader=self.raft.leader
             )

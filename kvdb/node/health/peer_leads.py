@@ -20,11 +20,14 @@ from collections import deque
 from typing import Final
 
 from attrs import define, field
+from twisted.internet.interfaces import IReactorTime
 
 from kvdb.health import Condition, from_bits
 from kvdb.node.health.lag import BEHIND_PATIENCE
-from kvdb.node.pump import Pump
+from kvdb.node.raft_state import RaftState
+from kvdb.node.settings import NodeSettings
 from kvdb.peer.report import MemberReport
+from kvdb.store.store import Store
 
 LEAD_SHARE: Final = 0.6
 """The lead by which a peer counts as faster than this member, as a share of the lag at
@@ -57,7 +60,10 @@ class PeerLeads:
     @ivar _long_entry_at: when this member was last busy with a long entry.
     """
 
-    pump: Pump
+    clock: IReactorTime
+    settings: NodeSettings
+    store: Store
+    raft: RaftState
     _ahead: dict[int, deque[tuple[int, float]]] = field(factory=dict)
     _behind_at: dict[int, float] = field(factory=dict)
     _applied_index: int = 0
@@ -66,19 +72,19 @@ class PeerLeads:
 
     def ticked(self) -> None:
         """Note whether this member has been applying the same entry for long."""
-        now, applied = self.pump.clock.seconds(), self.pump.store.applied_index
-        if applied != self._applied_index or applied >= self.pump.commit_index:
+        now, applied = self.clock.seconds(), self.store.applied_index
+        if applied != self._applied_index or applied >= self.raft.commit_index:
             self._applied_index, self._moved_at = applied, now
         elif now - self._moved_at >= STEADY_LEAD_SHARE * self._behind_seconds():
             self._long_entry_at = now
 
     def received(self, sender: int, report: MemberReport) -> None:
         """Note the progress that the member `sender` has just reported."""
-        now = self.pump.clock.seconds()
+        now = self.clock.seconds()
         if Condition.BEHIND in from_bits(report.conditions):
             self._behind_at[sender] = now
         ahead = self._unreached(sender)
-        newest = ahead[-1][0] if ahead else self.pump.store.applied_index
+        newest = ahead[-1][0] if ahead else self.store.applied_index
         if report.applied_index > newest and len(ahead) < MAX_LEAD_SAMPLES:
             ahead.append((report.applied_index, now))
 
@@ -91,14 +97,14 @@ class PeerLeads:
         Whether the member `node` keeps up, and has gained its lead over this member in
         the course of many entries.
         """
-        since_long_entry = self.pump.clock.seconds() - self._long_entry_at
+        since_long_entry = self.clock.seconds() - self._long_entry_at
         lead = min(self._lead(node), since_long_entry)
         return lead >= STEADY_LEAD_SHARE * self._behind_seconds()
 
     def _lead(self, node: int) -> float:
         """The lead of the member `node` in seconds; 0 if it was behind recently."""
-        now = self.pump.clock.seconds()
-        recovery = RECOVERY_PATIENCE * self.pump.settings.election_timeout
+        now = self.clock.seconds()
+        recovery = RECOVERY_PATIENCE * self.settings.election_timeout
         if node in self._behind_at and now - self._behind_at[node] < recovery:
             return 0.0
         ahead = self._unreached(node)
@@ -106,7 +112,7 @@ class PeerLeads:
 
     def _behind_seconds(self) -> float:
         """The lag at which a member is behind."""
-        settings = self.pump.settings
+        settings = self.settings
         return max(
             BEHIND_PATIENCE * settings.election_timeout, settings.request_timeout
         )
@@ -119,6 +125,6 @@ class PeerLeads:
     def _unreached(self, node: int) -> deque[tuple[int, float]]:
         """The indexes reported by `node` that this member has still not applied."""
         ahead = self._ahead.setdefault(node, deque())
-        while ahead and ahead[0][0] <= self.pump.store.applied_index:
+        while ahead and ahead[0][0] <= self.store.applied_index:
             ahead.popleft()
         return ahead

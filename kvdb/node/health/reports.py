@@ -16,21 +16,27 @@ Rules:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from attrs import define, field
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from kvdb.common.version import __version__
-from kvdb.health import Fitness, fitness_of, from_bits, to_bits
+from kvdb.health import Ability, Fitness, Health, fitness_of, from_bits, to_bits
+from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.peer_leads import PeerLeads
-from kvdb.node.pump import Pump
-from kvdb.peer.report import BackupReport, HistoryReport, MemberReport
+from kvdb.node.raft_state import RaftState
+from kvdb.node.settings import NodeSettings
+from kvdb.node.storage.log_writer import LogWriter
+from kvdb.peer.report import MemberReport
 from kvdb.raft.messages import Role
 from kvdb.raft.status import Status
 from kvdb.store.membership.member_rules import can_commit, voters_of
 from kvdb.store.rolling_hash import MAX_WINDOWS
+from kvdb.store.store import Store
+from kvdb.wal.log import WriteAheadLog
 
 log = Logger(namespace="kvdb.node")
 
@@ -73,28 +79,29 @@ class Reports:
     @ivar alarms: the text of each alarm about diverged data, with the ids of the other
         members that it names.
     @ivar access_digest: returns the digest of this member's access file; 0 without one.
-    @ivar backup: returns what this member knows about continuous backup, if that is on.
-    @ivar history: returns how much history this member has space for.
     @ivar leads: how far the other members are ahead of this one in applying entries.
     """
 
-    pump: Pump
-    connected: Callable[[], list[int]]
+    clock: IReactorTime
+    settings: NodeSettings
+    store: Store
+    log: WriteAheadLog
+    raft: RaftState
+    health: Health
+    disk: DiskHealth
+    writer: LogWriter
+    connected: Callable[[], Collection[int]]
     diverged: Callable[[str], None]
     client_url: str = ""
     alarms: dict[str, list[int]] = field(factory=dict)
     access_digest: Callable[[], int] = lambda: 0
-    backup: Callable[[], BackupReport | None] = lambda: None
-    history: Callable[[], HistoryReport | None] = field(
-        default=lambda: None, kw_only=True
-    )
     _latest: dict[int, tuple[float, MemberReport, int]] = field(factory=dict)
     _peer_hashes: dict[int, dict[int, int]] = field(factory=dict)
     _differs_since: dict[int, float] = field(factory=dict)
     leads: PeerLeads = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.leads = PeerLeads(self.pump)
+        self.leads = PeerLeads(self.clock, self.settings, self.store, self.raft)
 
     def set_client_url(self, url: str) -> None:
         """
@@ -105,10 +112,10 @@ class Reports:
 
     def own(self) -> MemberReport:
         """
-        Create the report of this member's state that it sends to the other members.
+        Create the report of this member's state.  Before it is sent, the node adds what
+        only the other members need.
         """
-        pump = self.pump
-        core, store = pump.status(), pump.store
+        core, store = self.raft.status(), self.store
         newest = [*store.rolling_hash.hashes.items()][-REPORTED_WINDOWS:]
         return MemberReport(
             role=own_role(core),
@@ -119,20 +126,18 @@ class Reports:
             last_index=core.last_index,
             revision=store.revision,
             store_bytes=store.size_bytes,
-            log_bytes=pump.log.size_bytes,
+            log_bytes=self.log.size_bytes,
             version=__version__,
             client_url=self.client_url,
             links=tuple(self.connected()),
             windows=tuple(newest),
-            takes_writes=pump.may_campaign,
-            syncs_first=not pump.settings.sync_interval,
-            is_full=pump.full is not None,
-            conditions=to_bits(pump.health.conditions),
+            takes_writes=self.health.allows(Ability.CAMPAIGN),
+            syncs_first=not self.settings.sync_interval,
+            is_full=(self.writer.full or self.disk.full) is not None,
+            conditions=to_bits(self.health.conditions),
             access_digest=self.access_digest(),
-            backup=self.backup(),
-            options=pump.settings.shared_options,
-            history=self.history(),
-            leader_priority=pump.settings.leader_priority,
+            options=self.settings.shared_options,
+            leader_priority=self.settings.leader_priority,
         )
 
     def full_voters(self) -> list[int]:
@@ -143,17 +148,16 @@ class Reports:
         full = [n for n, (_, report, _) in self._latest.items() if report.is_full]
         if not full:
             return full
-        voters = voters_of(self.pump.store.conf_state)
+        voters = voters_of(self.store.conf_state)
         full = sorted(n for n in full if n in voters and self.latest(n) is not None)
         with_space = {node for node in voters if self._can_append(node)}
         return [] if can_commit(voters, with_space) else full
 
     def _can_append(self, node: int) -> bool:
         """Whether a member has space for new entries, and the leader reaches it."""
-        pump = self.pump
-        of_leader = self.latest(pump.leader)
+        of_leader = self.latest(self.raft.leader)
         reached = self.connected() if of_leader is None else of_leader[1].links
-        if node not in (pump.node_id, pump.leader, *reached):
+        if node not in (self.raft.node_id, self.raft.leader, *reached):
             return False
         found = self.latest(node)
         if found is None:
@@ -193,10 +197,10 @@ class Reports:
         Keep the status report of the member `sender`, and compare the hashes of applied
         entries in it with this member's own, to detect diverged data.
         """
-        if sender not in self.pump.store.members:
+        if sender not in self.store.members:
             return
-        own_last = self.pump.status().last_index
-        self._latest[sender] = (self.pump.clock.seconds(), report, own_last)
+        own_last = self.raft.status().last_index
+        self._latest[sender] = (self.clock.seconds(), report, own_last)
         self.leads.received(sender, report)
         for index, window in report.windows:
             if index in self._peer_hashes or index > self._oldest_compared_index():
@@ -212,12 +216,12 @@ class Reports:
         The age in seconds and the content of the last status report from the member
         `node`, or None if no report has arrived within `FRESH_SECONDS`.
         """
-        if node == self.pump.node_id:
+        if node == self.raft.node_id:
             return 0.0, self.own()
         found = self._latest.get(node)
         if found is None:
             return None
-        age = self.pump.clock.seconds() - found[0]
+        age = self.clock.seconds() - found[0]
         return None if age > FRESH_SECONDS else (age, found[1])
 
     def behind(self, node: int) -> int | None:
@@ -241,7 +245,7 @@ class Reports:
         applied entries that other members have reported with this member's own, which
         it may have computed only after their reports arrived.
         """
-        for node in self._latest.keys() - self.pump.store.members.keys():
+        for node in self._latest.keys() - self.store.members.keys():
             self._forget(node)
         for index in list(self._peer_hashes):
             self._compare(index)
@@ -265,22 +269,22 @@ class Reports:
         member if it differs from a majority, and raise an alarm for any other
         difference.
         """
-        store = self.pump.store
+        store = self.store
         own = store.rolling_hash.hashes.get(index)
         heard = self._peer_hashes[index]
         if own is None or all(window == own for window in heard.values()):
             return
-        hashes = {**heard, self.pump.node_id: own}
-        voters = self.pump.status().voters
+        hashes = {**heard, self.raft.node_id: own}
+        voters = self.raft.status().voters
         counts = Counter(hashes[node] for node in hashes if node in voters)
         agreed = [w for w, count in counts.items() if count > len(voters) // 2]
         others = sorted(node for node in heard if heard[node] != own)
         if not agreed:
-            now = self.pump.clock.seconds()
+            now = self.clock.seconds()
             if now - self._differs_since.setdefault(index, now) < FRESH_SECONDS:
                 return  # further reports may decide it
             self._raise_alarm(
-                f"the data of members {_names([self.pump.node_id, *others])} has"
+                f"the data of members {_names([self.raft.node_id, *others])} has"
                 f" diverged at index {index}, and it is unknown which is right: check"
                 " the data of each (kvdbctl status, kvdbctl fsck), and replace the"
                 " wrong one",
@@ -289,10 +293,10 @@ class Reports:
         elif own != agreed[0]:
             right = sorted(n for n in heard if heard[n] == agreed[0])
             self.diverged(
-                f"the data of member {self.pump.node_id} has diverged from that of"
+                f"the data of member {self.raft.node_id} has diverged from that of"
                 f" members {_names(right)} at index {index}: its memory, disk or"
                 " release is faulty.  Replace it with a member on a healthy machine"
-                f" (kvdbctl member replace {self.pump.node_id} NEW_PEER_URL)"
+                f" (kvdbctl member replace {self.raft.node_id} NEW_PEER_URL)"
             )
         else:
             self._raise_alarm(

@@ -26,7 +26,7 @@ from twisted.logger import Logger
 
 from kvdb.common.manual import manual_page
 from kvdb.node.members.peer_starts import PeerStarts
-from kvdb.node.pump import PumpObserver
+from kvdb.node.raft_state import RaftObserver
 from kvdb.peer.handshake import (
     ANONYMOUS,
     Hello,
@@ -54,7 +54,7 @@ _MISDIRECTED: Final = frozenset({RefusalCode.WRONG_CLUSTER, RefusalCode.WRONG_TA
 
 
 @define(slots=True, eq=False)
-class Admission(PumpObserver):
+class Admission(RaftObserver):
     """
     Decides whether another member may connect to this one, by checking its handshake
     against the cluster's membership, and whether a peer's refusal may stop this member.

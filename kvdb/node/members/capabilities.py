@@ -24,7 +24,7 @@ from twisted.logger import Logger
 
 from kvdb.database import NotCapable, Unavailable
 from kvdb.node.explanations import NOT_ADDED, RETRY
-from kvdb.node.pump import PumpObserver
+from kvdb.node.raft_state import RaftObserver
 from kvdb.store.commands import Command, Compact
 from kvdb.store.releases import (
     FOUNDING_FORMAT,
@@ -43,7 +43,7 @@ member runs an earlier release."""
 
 
 @define(slots=True, eq=False)
-class Capabilities(PumpObserver):
+class Capabilities(RaftObserver):
     """
     Refuses a command if some member runs an earlier release of kvdb that cannot apply
     it, as happens during a rolling upgrade.

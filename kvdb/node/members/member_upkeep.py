@@ -28,12 +28,16 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.database import MembershipRefused, NotCaughtUp
+from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.reports import Reports
 from kvdb.node.members.admission import Admission
 from kvdb.node.members.membership import Membership
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.raft_state import RaftObserver, RaftState
+from kvdb.node.settings import NodeSettings
+from kvdb.node.storage.log_writer import LogWriter
+from kvdb.node.writes.write_gate import WriteGate
 from kvdb.raft.messages import NO_NODE, ConfChangeType
-from kvdb.store.commands import RegisterInstance, SetMember
+from kvdb.store.commands import Command, Outcome, RegisterInstance, SetMember
 from kvdb.store.membership.member_ids import KEEP_IDS, ROTATE_IDS, ROTATION_FORMAT
 from kvdb.store.membership.member_rules import CAUGHT_UP_ENTRIES, can_commit
 from kvdb.store.releases import (
@@ -44,13 +48,14 @@ from kvdb.store.releases import (
     STORE_FORMATS,
     since,
 )
+from kvdb.store.store import Store
 from kvdb.wal.starts import NO_INSTANCE
 
 log = Logger(namespace="kvdb.node")
 
 
 @define(slots=True, eq=False)
-class MemberUpkeep(PumpObserver):
+class MemberUpkeep(RaftObserver):
     """
     Proposes the routine changes that keep the replicated membership up to date, such as
     promoting a learner that has caught up, or recording a member's client URL.  It
@@ -61,7 +66,13 @@ class MemberUpkeep(PumpObserver):
         that the file that lists them can be removed.
     """
 
-    pump: Pump
+    settings: NodeSettings
+    store: Store
+    raft: RaftState
+    disk: DiskHealth
+    gate: WriteGate
+    writer: LogWriter
+    write: Callable[[Command], Deferred[Outcome]]
     membership: Membership
     admission: Admission
     reports: Reports
@@ -70,14 +81,14 @@ class MemberUpkeep(PumpObserver):
     _has_announced_plain_ids: bool = False
 
     def ticked(self) -> None:
-        if self.pump.store.id_form.is_pending:
+        if self.store.id_form.is_pending:
             self._check_founders()
-        if self.pump.leading:
+        if self.raft.leading:
             self.promote_learners()
             self._register_instances()
             self._add_successors()
             self._record_upgrade()
-        if self.pump.leader != NO_NODE:
+        if self.raft.leader != NO_NODE:
             self._record_name_and_client_url()
             self._record_moves()
             self._settle_ids()
@@ -90,7 +101,7 @@ class MemberUpkeep(PumpObserver):
         Replicas are left alone.  A member is a replica from its addition on or never,
         and ids are not reused, so a late proposal cannot promote one either.
         """
-        for node in sorted(self.pump.status().learners):
+        for node in sorted(self.raft.status().learners):
             member = self.membership.store.members[node]
             if not member.replica and self._match_if_ready(node):
                 change = partial(
@@ -129,7 +140,7 @@ class MemberUpkeep(PumpObserver):
         that counts its votes, however far behind, also refuses an empty data directory
         that claims its id.
         """
-        raft = self.pump.status()
+        raft = self.raft.status()
         progress = raft.progress.get(node)
         if (
             progress is not None
@@ -154,9 +165,7 @@ class MemberUpkeep(PumpObserver):
             if self._awaits_registration(member.id):
                 instance = self.admission.instance_of(member.id)
                 command = RegisterInstance(member.id, instance)
-                self._start_task(
-                    "register", member.id, partial(self.pump.write, command)
-                )
+                self._start_task("register", member.id, partial(self.write, command))
 
     def _add_successors(self) -> None:
         membership = self.membership
@@ -176,7 +185,7 @@ class MemberUpkeep(PumpObserver):
     def _check_vacancy(self, node: int) -> int:
         # Only a leader knows this for certain.  A late addition could bring back a
         # successor that an operator has removed.
-        if not self.pump.leading or self.pump.store.replacements[node].successor:
+        if not self.raft.leading or self.store.replacements[node].successor:
             raise MembershipRefused(
                 "it has a successor, or this member no longer leads"
             )
@@ -184,7 +193,7 @@ class MemberUpkeep(PumpObserver):
 
     def _record_upgrade(self) -> None:
         membership = self.membership
-        is_full = self.pump.full or self.pump.gate.others_full
+        is_full = self.writer.full or self.disk.full or self.gate.others_full
         if is_full and membership.store.known_version < LARGE_CHANGES:
             # An earlier release may need less space, so keep a downgrade possible.  But
             # after a large deletion, only the next format gives the space back.
@@ -198,8 +207,8 @@ class MemberUpkeep(PumpObserver):
                     # This precedes the new format, at which a founder that has only
                     # just started would propose to rotate the ids that clients know.
                     self._announce_plain_ids()
-                write = partial(self.pump.write, command)
-                self._start_task("upgrade", self.pump.node_id, write)
+                write = partial(self.write, command)
+                self._start_task("upgrade", self.raft.node_id, write)
                 return
 
     def _check_founders(self) -> None:
@@ -211,7 +220,7 @@ class MemberUpkeep(PumpObserver):
         """
         version = STORE_FORMATS[ROTATION_FORMAT]
         if self.membership.capabilities.has_met_earlier_than(version):
-            self.pump.store.id_form.expect_no_rotation()
+            self.store.id_form.expect_no_rotation()
 
     def _settle_ids(self) -> None:
         """
@@ -219,11 +228,11 @@ class MemberUpkeep(PumpObserver):
         of them show member ids to etcd clients: unchanged, or with their bits rotated
         so that JavaScript does not round them (`kvdb.store.membership.member_ids`).
         """
-        store = self.pump.store
+        store = self.store
         if store.format_version >= ROTATION_FORMAT:
             if store.id_form.is_pending:
-                rotate = partial(self.pump.write, ROTATE_IDS)
-                self._start_task("rotate the ids on", self.pump.node_id, rotate)
+                rotate = partial(self.write, ROTATE_IDS)
+                self._start_task("rotate the ids on", self.raft.node_id, rotate)
         elif (
             store.format_version == FOUNDING_FORMAT
             and not (store.id_rotation or self._has_announced_plain_ids)
@@ -239,8 +248,8 @@ class MemberUpkeep(PumpObserver):
 
         self._start_task(
             "keep the ids on",
-            self.pump.node_id,
-            lambda: self.pump.write(KEEP_IDS).addCallback(announced),
+            self.raft.node_id,
+            lambda: self.write(KEEP_IDS).addCallback(announced),
         )
 
     def _record_name_and_client_url(self) -> None:
@@ -248,16 +257,16 @@ class MemberUpkeep(PumpObserver):
         Propose to record this member's name and client URL in the replicated
         membership, if the values there differ.
         """
-        node = self.pump.node_id
+        node = self.raft.node_id
         known = self.membership.store.members.get(node)
         url = self.reports.client_url
         if known is None or not url:
             return
-        name = self.pump.settings.name or f"member-{node}"
+        name = self.settings.name or f"member-{node}"
         is_recorded = (known.name, known.client_urls) == (name, (url,))
         if not is_recorded and self._can_set_members():
             command = SetMember(node, name=name, client_urls=(url,))
-            self._start_task("record", node, partial(self.pump.write, command))
+            self._start_task("record", node, partial(self.write, command))
 
     def _record_moves(self) -> None:
         """
@@ -277,7 +286,7 @@ class MemberUpkeep(PumpObserver):
             self.forget_moves()
         if moved and self._can_set_members():
             for one in moved:
-                if self.pump.leading or one.id == self.pump.node_id:
+                if self.raft.leading or one.id == self.raft.node_id:
                     url = membership.url_of(one)
                     change = partial(membership.update, one.id, url)
                     self._start_task("move", one.id, change)

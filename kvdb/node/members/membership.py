@@ -29,6 +29,7 @@ from typing import Any, Final, Protocol
 
 from attrs import define, field
 from twisted.internet.defer import Deferred, fail, inlineCallbacks
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from kvdb.common.api_limits import MAX_MEMBER_ID
@@ -44,7 +45,8 @@ from kvdb.database import (
 from kvdb.node.elections.leadership import Leadership
 from kvdb.node.explanations import RETRY
 from kvdb.node.members.capabilities import Capabilities
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.raft_state import RaftControl, RaftObserver
+from kvdb.node.requests import Requests
 from kvdb.peer.handshake import MemberIdentity
 from kvdb.raft.confchange import decode_conf_change, encode_conf_change
 from kvdb.raft.messages import ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry
@@ -87,11 +89,12 @@ class MemberNetwork(Protocol):
 
 
 @define(slots=True, eq=False)
-class Membership(PumpObserver):
+class Membership(RaftObserver):
     """
     Proposes and applies membership changes, and stops this member after its removal.
 
     @ivar identity: this member's id, cluster id and peer URL at the time it started.
+    @ivar halt: ends this member's part in Raft, with the reason for waiting requests.
     @ivar removed: called when this member has been removed and should stop.
     @ivar moves: the new peer URLs that an operator set with `kvdbctl readdress` while
         the cluster was stopped, by member id, until the store has recorded them.
@@ -101,11 +104,14 @@ class Membership(PumpObserver):
 
     identity: MemberIdentity
     store: Store
+    clock: IReactorTime
+    raft: RaftControl
+    requests: Requests
+    halt: Callable[[str], None]
     network: MemberNetwork
     capabilities: Capabilities
     removed: Callable[[], None]
     moves: dict[int, Move]
-    pump: Pump
     leadership: Leadership
     promoted: set[int] = field(factory=set)
     _members: Mapping[int, Member] | None = None
@@ -140,7 +146,7 @@ class Membership(PumpObserver):
         problem = url_problem(url)
         if problem is not None:
             raise MembershipRefused(f"a member needs a peer URL: {problem}")
-        outcome = yield self.pump.write(SetMember(node_id, url))
+        outcome = yield self.requests.write(SetMember(node_id, url))
         if outcome.status is OutcomeStatus.REFUSED:
             raise self._refused(outcome, node_id, url)
 
@@ -161,7 +167,7 @@ class Membership(PumpObserver):
             return 0
 
         check()
-        if node_id == self.pump.leader and len(self.voters()) > 1:
+        if node_id == self.raft.leader and len(self.voters()) > 1:
             # Removing the leader itself would leave the cluster without a leader for an
             # election timeout.
             yield self.leadership.transfer(None)
@@ -263,7 +269,7 @@ class Membership(PumpObserver):
             single = ConfChangeSingle(kind, node_id)
             return encode_conf_change(ConfChangeV2((single,), context=context))
 
-        outcome = yield self.pump.propose_change(encode)
+        outcome = yield self.requests.propose_change(encode)
         if outcome.status is OutcomeStatus.REFUSED:
             raise self._refused(outcome, node_id, url)
 
@@ -295,7 +301,7 @@ class Membership(PumpObserver):
             entry.index,
             entry.term,
             decode_conf_change(entry),
-            self.pump.raw_node.apply_conf_change,
+            self.raft.apply_conf_change,
         )
         state = self.store.conf_state
         log.info(
@@ -407,11 +413,10 @@ class Membership(PumpObserver):
         if is_first:
             # Members that know of the removal send nothing more.  Fail waiting requests
             # while there is time to respond, including the request for this removal.
-            self.pump.refuse_waiting(REMOVED)
+            self.requests.refuse_waiting(REMOVED)
         self._note_removal()
         self._end_if_removed()
 
-    @property
     def is_leaving(self) -> bool:
         """
         Whether this member was removed from the cluster, and keeps running only because
@@ -421,7 +426,7 @@ class Membership(PumpObserver):
 
     def _note_removal(self) -> None:
         if self._removed_since is None:
-            self._removed_since = self.pump.clock.seconds()
+            self._removed_since = self.clock.seconds()
 
     def _end_if_removed(self) -> None:
         """Stop this member if it was removed and the others no longer need its vote."""
@@ -430,11 +435,11 @@ class Membership(PumpObserver):
         own, voters = self.identity.node_id, self.voters()
         voted = own in voters or own in self.store.removed
         reporters = self._removal_reported_by
-        waited = self.pump.clock.seconds() - self._removed_since
+        waited = self.clock.seconds() - self._removed_since
         others = voters - {own}
         if 2 * len(reporters & others) > len(others) or (reporters and not voted):
             self.removed()
-            self.pump.halt(REMOVED)
+            self.halt(REMOVED)
         elif waited >= REMOVED_SECONDS:
             self.removed()
 

@@ -23,14 +23,16 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from attrs import define, field
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from kvdb.common.escaping import shell_word
 from kvdb.common.manual import manual_page
-from kvdb.health import Condition
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.health import Ability, Condition, Health
+from kvdb.node.raft_state import RaftControl, RaftObserver
 from kvdb.peer.handshake import Refusal, RefusalCode
 from kvdb.raft.messages import NO_NODE, Message, MessageType
+from kvdb.store.store import Store
 from kvdb.store.store_state import BOOTSTRAP_INDEX
 
 log = Logger(namespace="kvdb.node")
@@ -44,7 +46,7 @@ _RESPONSES: Final = frozenset({MessageType.PRE_VOTE_RESP, MessageType.VOTE_RESP}
 
 
 @define(slots=True, eq=False)
-class OtherClusters(PumpObserver):
+class OtherClusters(RaftObserver):
     """
     Tracks the addresses of members at which another cluster answers, and holds a
     founder back because of them.
@@ -61,7 +63,10 @@ class OtherClusters(PumpObserver):
         messages it has dropped; 0 if it has dropped none.
     """
 
-    pump: Pump
+    clock: IReactorTime
+    store: Store
+    raft: RaftControl
+    health: Health
     connected: Callable[[], Collection[int]]
     listed: Mapping[int, str]
     note_held_back: Callable[[], None]
@@ -75,29 +80,29 @@ class OtherClusters(PumpObserver):
 
     def __attrs_post_init__(self) -> None:
         self.is_founding = self._has_no_data()
-        self._silent = set(self.pump.store.members) - {self.pump.node_id}
-        self._waits_since = self.pump.clock.seconds()
+        self._silent = set(self.store.members) - {self.raft.node_id}
+        self._waits_since = self.clock.seconds()
 
     def _has_no_data(self) -> bool:
-        store, last_index = self.pump.store, self.pump.raw_node.raft.log.last_index()
+        store, last_index = self.store, self.raft.core.log.last_index()
         # A joining member has no members yet, and founds nothing.
         return bool(store.members) and store.has_no_data(last_index)
 
     def refused(self, node_id: int, refusal: Refusal) -> None:
         """Note a refusal that came from the address of the member `node_id`."""
-        is_member = node_id in self.pump.store.members
+        is_member = node_id in self.store.members
         if is_member and refusal.code is RefusalCode.WRONG_CLUSTER:
             if not self._foreign and self._has_no_data():
                 self.note_held_back()
             # The wait for silent members begins anew, since they are not dialled now.
-            self._foreign[node_id] = self._waits_since = self.pump.clock.seconds()
+            self._foreign[node_id] = self._waits_since = self.clock.seconds()
         elif is_member and self._shows_later_members(refusal):
-            url = self.pump.store.members[node_id].url
-            self._survivor = url, self.pump.clock.seconds()
+            url = self.store.members[node_id].url
+            self._survivor = url, self.clock.seconds()
 
     def _shows_later_members(self, refusal: Refusal) -> bool:
         """Whether the sender of `refusal` knows of changes to the founding members."""
-        sender, store = refusal.sender, self.pump.store
+        sender, store = refusal.sender, self.store
         return refusal.code is RefusalCode.REMOVED_MEMBER or (
             refusal.code is RefusalCode.WRONG_TARGET
             and sender is not None
@@ -110,23 +115,23 @@ class OtherClusters(PumpObserver):
         if self._survivor is None or not self._has_no_data():
             return None
         url, when = self._survivor
-        return url if self.pump.clock.seconds() < when + ANSWER_SECONDS else None
+        return url if self.clock.seconds() < when + ANSWER_SECONDS else None
 
     def _foreign_members(self) -> list[int]:
         """The sorted ids of the members at whose addresses another cluster answers."""
-        oldest = self.pump.clock.seconds() - ANSWER_SECONDS
+        oldest = self.clock.seconds() - ANSWER_SECONDS
         self._foreign = {
             node: when
             for node, when in self._foreign.items()
             if when > oldest
-            and node in self.pump.store.members
+            and node in self.store.members
             and node not in self.connected()
         }
         return sorted(self._foreign)
 
     def _must_wait(self) -> bool:
         self._silent.difference_update(self.connected())
-        is_early = self.pump.clock.seconds() < self._waits_since + ANSWER_SECONDS
+        is_early = self.clock.seconds() < self._waits_since + ANSWER_SECONDS
         is_answered = self._foreign_members() or self._survivor_url()
         return bool(is_answered or (self._silent and is_early))
 
@@ -138,7 +143,7 @@ class OtherClusters(PumpObserver):
         if len(passed) < len(messages):
             # The founders stop waiting together.  Each takes another tick, so that they
             # do not split the votes.
-            rank = sum(node < self.pump.node_id for node in self.pump.store.members)
+            rank = sum(node < self.raft.node_id for node in self.store.members)
             self._campaign_in = 1 + 2 * rank
         return passed
 
@@ -152,17 +157,20 @@ class OtherClusters(PumpObserver):
         """
         foreign = self._foreign_members()
         if foreign and self._has_no_data():
-            for member in self.pump.store.members.values():
+            for member in self.store.members.values():
                 if member.url == url and member.id not in (*foreign, *callers):
                     raise ValueError("it is not dialled while this member holds back")
 
     def ticked(self) -> None:
-        pump = self.pump
         self.is_founding = self.is_founding and self._has_no_data()
         if self.is_founding and not self._must_wait() and self._campaign_in:
             self._campaign_in -= 1
-            if not self._campaign_in and pump.vote == NO_NODE and pump.may_campaign:
-                pump.campaign()
+            if (
+                not self._campaign_in
+                and self.raft.vote == NO_NODE
+                and self.health.allows(Ability.CAMPAIGN)
+            ):
+                self.raft.campaign()
         logged, self._logged = self._logged, list(self.warnings())
         for warning in self._logged:
             if warning not in logged:
@@ -171,7 +179,7 @@ class OtherClusters(PumpObserver):
     def why_held_back(self) -> str | None:
         """Why this founder holds back, and the ways out; None if it does not."""
         if url := self._survivor_url():
-            own = shell_word(self.pump.store.members[self.pump.node_id].url)
+            own = shell_word(self.store.members[self.raft.node_id].url)
             return (
                 f"{url} answers for a cluster whose members have changed since it was"
                 " founded, so this member, which has no data, does not found a second"
@@ -182,7 +190,7 @@ class OtherClusters(PumpObserver):
         foreign = self._foreign_members()
         if not (foreign and self._has_no_data()):
             return None
-        own_url = self.pump.store.members[self.pump.node_id].url
+        own_url = self.store.members[self.raft.node_id].url
         return (
             f"{self._describe(foreign[0])}, so this member, which has no data, does not"
             f" found a second one.  To start afresh, stop member {foreign[0]}, delete"
@@ -193,7 +201,7 @@ class OtherClusters(PumpObserver):
         )
 
     def _describe(self, node_id: int) -> str:
-        url = self.pump.store.members[node_id].url
+        url = self.store.members[node_id].url
         return f"member {node_id} at {url} answers for another cluster"
 
     def warnings(self) -> Iterator[str]:
@@ -202,10 +210,10 @@ class OtherClusters(PumpObserver):
             return
         for node in self._foreign_members():
             yield f"{self._describe(node)}, whose clients see other keys: {_see_page()}"
-        store = self.pump.store
+        store = self.store
         # Until it has caught up, the log may hold members that the store lacks.
-        is_current = Condition.CATCHING_UP not in self.pump.health.conditions
-        if is_current and store.members.keys() == {self.pump.node_id}:
+        is_current = Condition.CATCHING_UP not in self.health.conditions
+        if is_current and store.members.keys() == {self.raft.node_id}:
             urls = [url for n, url in self.listed.items() if n not in store.removed]
             if urls:
                 yield (

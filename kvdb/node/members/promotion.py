@@ -3,7 +3,7 @@ The promotion of a replica to a voter, at an operator's request.
 
 Only the leader knows how far a learner has caught up.  So the member that gets the
 request validates what the replicated membership shows, and has the leader do the rest
-through a call (`kvdb.node.leases.leader_calls`)::
+through a call (`kvdb.node.leader_calls`)::
 
     request    the replica's id (8 bytes), the idempotency key
     response   a result byte (0, or a key of `_ERRORS`), the error's text, 0, its hint
@@ -18,7 +18,7 @@ Rules:
 from __future__ import annotations
 
 import struct
-from collections.abc import Generator, Mapping
+from collections.abc import Callable, Generator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -38,7 +38,7 @@ from kvdb.database import (
     UnknownMember,
 )
 from kvdb.node.explanations import RETRY
-from kvdb.node.leases.leader_calls import PROMOTION, LeaderCalls
+from kvdb.node.leader_calls import PROMOTION, LeaderCalls
 from kvdb.node.members.member_upkeep import MemberUpkeep
 from kvdb.node.members.membership import Membership
 from kvdb.raft.messages import ConfChangeType
@@ -62,6 +62,7 @@ _ERRORS: Final[Mapping[int, type[DatabaseError]]] = {
 class Promotions:
     """Promotes replicas on request, whichever member gets the request."""
 
+    read_barrier: Callable[[], Deferred[None]]
     membership: Membership
     upkeep: MemberUpkeep
     leader_calls: LeaderCalls
@@ -79,7 +80,7 @@ class Promotions:
             # Let this member's own list show the new voter.  The promotion is
             # committed, so a failure to wait for it must not fail the request.
             with suppress(DatabaseError):
-                yield membership.pump.read_barrier()
+                yield self.read_barrier()
         elif member.learner:
             raise NotCaughtUp(
                 f"member {node_id} is still joining",
@@ -113,7 +114,7 @@ class Promotions:
         (node_id,) = _REQUEST.unpack_from(request)
         try:
             # A new leader may not have applied the replica's addition yet.
-            yield self.membership.pump.read_barrier()
+            yield self.read_barrier()
             yield self._propose(node_id, request[_REQUEST.size :])
         except NotALearner:
             pass  # it was a replica when the request arrived, and is a voter now

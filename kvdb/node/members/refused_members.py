@@ -15,10 +15,11 @@ from typing import Final
 from attrs import define, field
 
 from kvdb.health import Condition, from_bits
-from kvdb.node.pump import Pump
+from kvdb.node.raft_state import RaftState
 from kvdb.peer.handshake import MemberIdentity, Refusal, RefusalCode
 from kvdb.peer.report import MemberReport
 from kvdb.raft.messages import NO_NODE
+from kvdb.store.store import Store
 
 _REFUSALS: Final = {
     RefusalCode.WRONG_INSTANCE: "its data directory was empty, or is not its own",
@@ -40,13 +41,14 @@ class RefusedMembers:
     @ivar _reasons: by member id, the rest of a sentence that begins with the member.
     """
 
-    pump: Pump
+    store: Store
+    raft: RaftState
     connected: Callable[[], Collection[int]]
     _reasons: dict[int, str] = field(factory=dict)
 
     def judged(self, peer: MemberIdentity, refusal: Refusal | None) -> None:
         """Note this member's response to the handshake of `peer`."""
-        store = self.pump.store
+        store = self.store
         if refusal is None:
             self._reasons.pop(peer.node_id, None)
         elif refusal.code in _REFUSALS:
@@ -70,13 +72,13 @@ class RefusedMembers:
     def note(self, node_id: int, reason: str) -> None:
         """Remember `reason`, the rest of a sentence about the member `node_id`."""
         reasons = self._reasons | {node_id: reason}
-        self._reasons = {n: reasons[n] for n in self.pump.store.members if n in reasons}
+        self._reasons = {n: reasons[n] for n in self.store.members if n in reasons}
 
     def warnings(self) -> Iterator[str]:
         """Yield the reason and the remedy for each absent member that has a reason."""
-        present = {self.pump.node_id, *self.connected()}
+        present = {self.raft.node_id, *self.connected()}
         for node, reason in sorted(self._reasons.items()):
-            if node in self.pump.store.members and node not in present:
+            if node in self.store.members and node not in present:
                 yield f"member {node} {reason}.  {self._remedy(node)}"
 
     def _remedy(self, node_id: int) -> str:
@@ -84,7 +86,7 @@ class RefusedMembers:
             "Start it with its intact data directory, or run kvdbctl member replace"
             f" {node_id}"
         )
-        if self.pump.leader != NO_NODE:
+        if self.raft.leader != NO_NODE:
             return remedy
         return (
             f"{remedy} once there is a leader.  If no majority of the voters has its"

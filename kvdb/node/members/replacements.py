@@ -32,12 +32,14 @@ from twisted.logger import Logger
 from kvdb.common.manual import manual_page
 from kvdb.common.recorded_times import exact_utc
 from kvdb.database import DatabaseError, MembershipRefused, OutcomeUnknown
-from kvdb.health import Condition, from_bits
+from kvdb.health import Condition, Health, from_bits
 from kvdb.node.health.reports import Reports
 from kvdb.node.members.admission import Admission
 from kvdb.node.members.capabilities import NOT_UPGRADED
 from kvdb.node.members.membership import Membership
 from kvdb.node.members.refused_members import RefusedMembers
+from kvdb.node.raft_state import RaftState
+from kvdb.node.settings import NodeSettings
 from kvdb.node.timestamps import time_ms_of
 from kvdb.peer.rejoining import WAYS_OUT, RejoinRequest, Ruling, Verdict
 from kvdb.raft.messages import NO_NODE, ConfChangeType
@@ -77,6 +79,10 @@ class Replacements:
     @ivar _members_over_bound: the members that have asked for one replacement too many.
     """
 
+    time_of_day: Callable[[], float]
+    settings: NodeSettings
+    raft: RaftState
+    health: Health
     membership: Membership
     admission: Admission
     reports: Reports
@@ -89,14 +95,14 @@ class Replacements:
 
     def respond(self, request: RejoinRequest) -> Verdict:
         """Rule on `request`, and begin the replacement that it asks for if allowed."""
-        pump, store = self.membership.pump, self.membership.store
+        store = self.membership.store
         member = self._member_at(request.identity.url)
         ruling, text = self._rule(request, member), ""
         if ruling is Ruling.LOST:
             text = _IN_PROGRESS if member is None else self._consider(request, member)
-        leader = None if pump.leading else store.members.get(pump.leader)
+        leader = None if self.raft.leading else store.members.get(self.raft.leader)
         leader_url = "" if leader is None else self.membership.url_of(leader)
-        return Verdict(ruling, text, pump.leading, leader_url)
+        return Verdict(ruling, text, self.raft.leading, leader_url)
 
     def _member_at(self, url: str) -> Member | None:
         for member in self.membership.store.members.values():
@@ -106,12 +112,12 @@ class Replacements:
 
     def _rule(self, request: RejoinRequest, member: Member | None) -> Ruling:
         """Rule on a data directory, given the `member` at the URL of its process."""
-        pump, store = self.membership.pump, self.membership.store
+        store = self.membership.store
         own = request.identity
-        has_lost_own_data = Condition.REFUSED in pump.health.conditions
-        if not (pump.running and store.members) or has_lost_own_data:
+        has_lost_own_data = Condition.REFUSED in self.health.conditions
+        if not (self.raft.running and store.members) or has_lost_own_data:
             return Ruling.UNKNOWN
-        if store.has_no_data(pump.raw_node.raft.log.last_index()):
+        if store.has_no_data(self.raft.core.log.last_index()):
             return Ruling.UNKNOWN  # this may be a founder whose own disk was emptied
         is_ours = own.cluster_id == store.cluster_id
         if request.is_removed and not (is_ours and own.node_id in store.removed):
@@ -152,9 +158,10 @@ class Replacements:
 
     def _consider(self, request: RejoinRequest, member: Member) -> str:
         """Replace the lost `member` if that is allowed; return what it waits for."""
-        pump, why = self.membership.pump, self._obstacle(member)
-        if why is None and not pump.leading:
-            why = f"the leader, member {pump.leader}, decides, and its status says more"
+        why = self._obstacle(member)
+        if why is None and not self.raft.leading:
+            leader = self.raft.leader
+            why = f"the leader, member {leader}, decides, and its status says more"
         elif why is None:
             if request.ticket:
                 Deferred.fromCoroutine(self._replace(member, request))
@@ -167,7 +174,7 @@ class Replacements:
 
     def _obstacle(self, member: Member) -> str | None:
         """Why `member` must not be replaced now, as far as this member knows."""
-        pump, store = self.membership.pump, self.membership.store
+        store = self.membership.store
         voters = self.membership.voters()
         others = {node for node in voters - {member.id} if self._is_undamaged(node)}
         if not can_commit(voters, others):
@@ -175,10 +182,10 @@ class Replacements:
                 f"intact data is known on {len(others)} of {len(voters)} voters, which"
                 f" is no majority.  {WAYS_OUT}"
             )
-        if pump.leader == NO_NODE:
+        if self.raft.leader == NO_NODE:
             return "there is no leader"
-        if pump.leading and not pump.settings.rejoin:
-            return f"the leader, member {pump.node_id}, runs without --rejoin"
+        if self.raft.leading and not self.settings.rejoin:
+            return f"the leader, member {self.raft.node_id}, runs without --rejoin"
         if store.known_version < REJOIN_VERSION:
             return f"--rejoin is {NOT_UPGRADED}"
         if self._is_over_bound(member):
@@ -214,7 +221,7 @@ class Replacements:
         )
 
     def _now_ms(self) -> int:
-        return time_ms_of(self.membership.pump.time_of_day())
+        return time_ms_of(self.time_of_day())
 
     async def _replace(self, member: Member, request: RejoinRequest) -> None:
         """Remove `member` if the process at its recorded URL has made `request`."""
@@ -253,7 +260,7 @@ class Replacements:
         """Raise `MembershipRefused` unless this leader may remove `member` now."""
         current = self._member_at(request.identity.url)
         if (
-            not self.membership.pump.leading
+            not self.raft.leading
             or current is None
             or current.id != member.id
             or self._rule(request, current) is not Ruling.LOST

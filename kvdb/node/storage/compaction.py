@@ -31,20 +31,27 @@ from contextlib import suppress
 from typing import Final
 
 from attrs import define, field
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.former_names import keep_former_names
-from kvdb.node.health.disk_health import TREND_TICKS
-from kvdb.node.pump import Pump, PumpObserver
-from kvdb.node.settings import NO_HISTORY
+from kvdb.node.health.disk_health import TREND_TICKS, DiskHealth
+from kvdb.node.raft_state import RaftObserver, RaftState
+from kvdb.node.settings import NO_HISTORY, NodeSettings
 from kvdb.node.storage.free_time import FreeTime
 from kvdb.node.storage.garbage import Garbage
 from kvdb.node.storage.history_age import HistoryAge
 from kvdb.node.storage.history_space import HistorySpace
-from kvdb.store.commands import Compact, Outcome
+from kvdb.node.storage.log_bound import LogBound
+from kvdb.node.storage.log_writer import LogWriter
+from kvdb.node.writes.write_gate import WriteGate
+from kvdb.store.commands import Command, Compact, Outcome
 from kvdb.store.engine.base import SLOW_BACKLOG, EngineDamaged, EngineUnreadable
 from kvdb.store.history import MARK_BYTES
+from kvdb.store.store import Store
+from kvdb.wal.log import WriteAheadLog
 
 log = Logger(namespace="kvdb.node")
 
@@ -96,7 +103,7 @@ keep_former_names(__name__)
 
 
 @define(slots=True, eq=False)
-class Compaction(PumpObserver):
+class Compaction(RaftObserver):
     """
     Removes old entries from the Raft log and old revisions from the history of keys, to
     keep both within their limits.
@@ -108,7 +115,18 @@ class Compaction(PumpObserver):
     @ivar is_watched: returns whether a watch is about to read compacted history.
     """
 
-    pump: Pump
+    clock: IReactorTime
+    time_of_day: Callable[[], float]
+    settings: NodeSettings
+    store: Store
+    log: WriteAheadLog
+    raft: RaftState
+    disk: DiskHealth
+    gate: WriteGate
+    writer: LogWriter
+    log_bound: LogBound
+    write: Callable[[Command], Deferred[Outcome]]
+    fail: Callable[[Failure], None]
     connected: Callable[[], Collection[int]]
     shipped_index: Callable[[], int | None] = lambda: None
     space: HistorySpace = field(kw_only=True)
@@ -130,19 +148,26 @@ class Compaction(PumpObserver):
     _waited: float = field(default=0.0, init=False)  # seconds, since all was last swept
 
     def __attrs_post_init__(self) -> None:
-        self._garbage = Garbage(self.pump.store)
-        self._age = HistoryAge(self.pump.settings.history_seconds)
-        self._free_time = FreeTime(self.pump, self._sweep_while_free)
+        self._garbage = Garbage(self.store)
+        self._age = HistoryAge(self.settings.history_seconds)
+        self._free_time = FreeTime(
+            self.clock,
+            self.store,
+            self.log,
+            self.raft,
+            self.fail,
+            self._sweep_while_free,
+        )
 
     def halted(self, why: str) -> None:
         self._free_time.stop()
 
     def applied(self, entries: int, commands: int) -> None:
         self._entries_since_flush += entries
-        if not self._flushing and self._is_flush_due() and self.pump.disk.has_reserve():
+        if not self._flushing and self._is_flush_due() and self.disk.has_reserve():
             self._begin_flush()
         if commands:
-            store = self.pump.store
+            store = self.store
             changes = commands + min(store.take_joined(), SLICE_EVENTS)
             if self._sweep(changes + changes // SWEEP_AHEAD):
                 self._free_time.wake()
@@ -154,7 +179,7 @@ class Compaction(PumpObserver):
 
         @param is_over: whether to stop early; by default the store's time limit.
         """
-        store = self.pump.store
+        store = self.store
         if store.is_swept:
             self._waited = 0.0
         # Reading a corrupt block here would stop a member that can still vote.
@@ -173,14 +198,14 @@ class Compaction(PumpObserver):
             and self.is_watched()
         ):
             self._is_waiting = True
-            self._waited += self.pump.settings.tick
+            self._waited += self.settings.tick
         return self._is_waiting
 
     def _sweep_while_free(self, is_over: Callable[[], bool]) -> bool:
         """Sweep one slice in the member's free time; return whether to continue."""
         # Deletions are writes to the engine.  They must not be the reason why clients'
         # writes are slowed down, or why a flush begins that finds no space.
-        if self.space.is_short or self.pump.store.engine.backlog >= SLOW_BACKLOG // 2:
+        if self.space.is_short or self.store.engine.backlog >= SLOW_BACKLOG // 2:
             return False
         self._free_slices += 1
         return self._sweep(SLICE_EVENTS, is_over)
@@ -199,10 +224,10 @@ class Compaction(PumpObserver):
         Whether enough entries or bytes were applied to start another flush of the
         store.
         """
-        store, settings = self.pump.store, self.pump.settings
+        store, settings = self.store, self.settings
         if self._entries_since_flush >= settings.snapshot_count:
             return True
-        grown = self.pump.log.bytes_between(store.durable_index, store.applied_index)
+        grown = self.log.bytes_between(store.durable_index, store.applied_index)
         return grown >= settings.snapshot_bytes
 
     def _keep_log_bounded(self) -> None:
@@ -212,14 +237,14 @@ class Compaction(PumpObserver):
         timer, because a log at its limit holds back the writes that would otherwise
         trigger it.
         """
-        store, wal = self.pump.store, self.pump.log
-        if wal.file_bytes >= self.pump.settings.max_log_bytes:
+        store, wal = self.store, self.log
+        if wal.file_bytes >= self.settings.max_log_bytes:
             # The log may hold what no member needs any more: after a restart, or once a
             # member has caught up.
             self._cut_behind(store.durable_index)
             if (
                 store.applied_index == store.durable_index
-                and self.pump.log_bound.is_reached()
+                and self.log_bound.is_reached()
             ):
                 # No flush can help.  One burst was written as a single long segment,
                 # and the tail would keep all of it.
@@ -227,8 +252,8 @@ class Compaction(PumpObserver):
         if (
             not self._flushing
             and store.applied_index > store.durable_index
-            and (self._is_flush_due() or self.pump.log_bound.is_reached())
-            and self.pump.disk.has_reserve()
+            and (self._is_flush_due() or self.log_bound.is_reached())
+            and self.disk.has_reserve()
         ):
             self._begin_flush()
 
@@ -236,15 +261,15 @@ class Compaction(PumpObserver):
         self._entries_since_flush = 0
         self._flushing = True
         self._garbage.note_flush()
-        self.pump.store.begin_flush()
+        self.store.begin_flush()
 
     def _free_space(self) -> None:
         """
         Free space on a full disk by removing as many old entries from the Raft log as
         possible.
         """
-        store, wal = self.pump.store, self.pump.log
-        settings, disk = self.pump.settings, self.pump.disk
+        store, wal = self.store, self.log
+        settings, disk = self.settings, self.disk
         if self._flushing:
             return
         durable = store.poll_flush()
@@ -272,9 +297,9 @@ class Compaction(PumpObserver):
         If free space is short, schedule a request to the storage engine to give the
         space of deleted data back to the file system.
         """
-        store, now = self.pump.store, self.pump.clock.seconds()
-        disk = self.pump.disk
-        is_full = disk.full or self.pump.gate.others_full
+        store, now = self.store, self.clock.seconds()
+        disk = self.disk
+        is_full = disk.full or self.gate.others_full
         if is_full:
             self._reclaim_until = now + RECLAIM_SECONDS
         if disk.full is not None:
@@ -291,12 +316,12 @@ class Compaction(PumpObserver):
 
     def _collect_garbage(self) -> None:
         """Flush the store, or schedule a reclaim, if its deleted data calls for it."""
-        garbage, disk = self._garbage, self.pump.disk
-        if self.pump.store.engine.damage.reason:
+        garbage, disk = self._garbage, self.disk
+        if self.store.engine.damage.reason:
             # A compaction that meets the corrupt block would stop the engine, and so a
             # member that can still vote.
             return
-        garbage.check(self.pump.clock.seconds())
+        garbage.check(self.clock.seconds())
         if garbage.is_flush_due and not self._flushing and disk.is_safe_to_flush():
             self._begin_flush()
         if garbage.is_reclaim_due and self._reclaim_in is None:
@@ -312,11 +337,11 @@ class Compaction(PumpObserver):
         """
         if self._reclaim_in:
             self._reclaim_in -= 1
-        elif self._reclaim_in == 0 and self.pump.disk.is_safe_to_flush():
+        elif self._reclaim_in == 0 and self.disk.is_safe_to_flush():
             self.space.note_reclaim()
             self._garbage.note_reclaim()
             self._reclaim_in = None
-            self.pump.store.engine.reclaim()
+            self.store.engine.reclaim()
 
     def ticked(self) -> None:
         """
@@ -328,7 +353,7 @@ class Compaction(PumpObserver):
             self._cut_log()
         self._keep_log_bounded()
         self._sweep_at_tick()
-        self.pump.store.continue_count()
+        self.store.continue_count()
         # The engine has recorded such an error, and the next tick tries again.
         with suppress(EngineUnreadable, EngineDamaged):
             self.space.check()
@@ -336,15 +361,15 @@ class Compaction(PumpObserver):
             self._collect_garbage()
             self._run_scheduled_reclaim()
             self._limit_history()
-        now = self.pump.clock.seconds()
+        now = self.clock.seconds()
         if now >= self._deletions_wait_until or not self._is_space_returning():
             self._deletions_wait_until = now + DELETION_WAIT_SECONDS
-            self.pump.gate.note_reclaimed()
+            self.gate.note_reclaimed()
         self._log_read_failure()
 
     def _is_space_returning(self) -> bool:
         """Whether history is being compacted, swept, or dropped from the files."""
-        store = self.pump.store
+        store = self.store
         return (
             self._compacting
             or not store.is_swept
@@ -354,7 +379,7 @@ class Compaction(PumpObserver):
 
     def _log_read_failure(self) -> None:
         """Log the last failed read of the store, whichever work or request met it."""
-        damage, now = self.pump.store.engine.damage, self.pump.clock.seconds()
+        damage, now = self.store.engine.damage, self.clock.seconds()
         if damage.read_failure and now >= self._next_read_failure_log:
             log.error("{why}", why=damage.read_failure)
             damage.read_failure = ""
@@ -362,22 +387,22 @@ class Compaction(PumpObserver):
 
     def _limit_history(self) -> None:
         """On the leader, propose a compaction if the history exceeds its limits."""
-        store = self.pump.store
-        if self.pump.settings.history_seconds:  # on followers too, which may lead later
-            now = self.pump.clock.seconds()
-            self._age.note(now, self.pump.time_of_day(), store.revision)
-        if self.pump.leading and not self._compacting and self.pump.writer.full is None:
+        store = self.store
+        if self.settings.history_seconds:  # on followers too, which may lead later
+            now = self.clock.seconds()
+            self._age.note(now, self.time_of_day(), store.revision)
+        if self.raft.leading and not self._compacting and self.writer.full is None:
             target = self._history_target()
             if target > store.compacted_revision:
                 self._compacting = True
-                self.pump.write(Compact(target)).addBoth(self._compacted)
+                self.write(Compact(target)).addBoth(self._compacted)
 
     def _history_target(self) -> int:
         """
         The revision up to which history should be compacted now.  The result is 0 if
         the history is within its limits, or is compacted only on request.
         """
-        store, settings = self.pump.store, self.pump.settings
+        store, settings = self.store, self.settings
         bound, max_bytes = settings.history_revisions, settings.history_bytes
         target = 0
         if not settings.compacts_history:
@@ -399,11 +424,11 @@ class Compaction(PumpObserver):
 
         @param configured: the revision to which the history is compacted anyway.
         """
-        store, limit = self.pump.store, self.space.limit
+        store, limit = self.store, self.space.limit
         # Without any space the size is not asked, because it may leave out a large
         # deletion that an earlier release has applied.
         fits = limit and store.history_bytes() <= limit
-        if fits or not self.pump.disk.has_reserve():
+        if fits or not self.disk.has_reserve():
             return 0
         revision = store.revision
         if limit:
@@ -417,17 +442,17 @@ class Compaction(PumpObserver):
         The oldest revision to keep when history is limited by its age, or 0 if it is
         not yet time to check again.
         """
-        now, kept = self.pump.clock.seconds(), self.pump.settings.history_seconds
-        if now < self._next_age_check or self.pump.store.engine.damage.reason:
+        now, kept = self.clock.seconds(), self.settings.history_seconds
+        if now < self._next_age_check or self.store.engine.damage.reason:
             return 0
         self._next_age_check = now + min(kept / HISTORY_SLACK, AGE_CHECK_SECONDS)
         try:
-            return self._age.expired(self.pump.store, now)
+            return self._age.expired(self.store, now)
         except EngineDamaged:
             return 0  # this member is about to hand over to one that can read it
 
     def _cut_log(self) -> None:
-        store = self.pump.store
+        store = self.store
         durable = store.poll_flush()
         if store.flushing:
             return
@@ -442,13 +467,13 @@ class Compaction(PumpObserver):
         @param keeps_tail: whether to keep the last of those entries for followers that
             are slightly behind.
         """
-        wal = self.pump.log
+        wal = self.log
         if not wal.first_index() <= durable <= wal.last_index():
             # A log that ends before that index is waiting for disk space, to restart
             # after a snapshot.
             return
-        target = self.pump.log_bound.cut_index(durable)
-        if self.pump.disk.full is not None or not keeps_tail:
+        target = self.log_bound.cut_index(durable)
+        if self.disk.full is not None or not keeps_tail:
             target = durable
         target = min(target, self._index_unneeded_by_followers(durable))
         target = min(target, self._index_unneeded_by_backup(durable))
@@ -472,22 +497,22 @@ class Compaction(PumpObserver):
         than that.  Nothing is kept for a replica while disk space is low, since that
         could cost the cluster its writes.
         """
-        if not self.pump.leading:
+        if not self.raft.leading:
             return durable
-        store, wal = self.pump.store, self.pump.log
+        store, wal = self.store, self.log
         needed = durable
-        disk = self.pump.disk
+        disk = self.disk
         is_short = disk.full is not None or disk.low_space() is not None
         for node in self.connected():
             if is_short and node in store.members and store.members[node].replica:
                 continue
-            progress = self.pump.status().progress.get(node)
+            progress = self.raft.status().progress.get(node)
             if progress is not None:
                 # A follower that is being sent a snapshot or a probe needs the entries
                 # from `next` on.
                 has = progress.match if progress.replicates else progress.next - 1
                 needed = min(needed, has)
-        bound = max(store.size_bytes, self.pump.settings.snapshot_bytes)
+        bound = max(store.size_bytes, self.settings.snapshot_bytes)
         copy = wal.first_within(durable, bound) - 1
         return max(needed, copy)
 
@@ -497,15 +522,15 @@ class Compaction(PumpObserver):
         without causing a gap in the continuous backup.  A gap is accepted if the log
         would exceed `NodeSettings.max_unshipped_bytes`, or if the disk is full.
         """
-        shipped, disk = self.shipped_index(), self.pump.disk
+        shipped, disk = self.shipped_index(), self.disk
         if shipped is None or shipped >= durable:
             return durable
         if disk.full is not None:
             return durable
-        bound = self.pump.settings.max_unshipped_bytes
+        bound = self.settings.max_unshipped_bytes
         if disk.low_space():
             bound = min(bound, LOW_SPACE_UNSHIPPED_BYTES)
-        return max(shipped, self.pump.log.first_within(durable, bound) - 1)
+        return max(shipped, self.log.first_within(durable, bound) - 1)
 
     def _compacted(self, result: Outcome | Failure) -> None:
         self._compacting = False

@@ -23,10 +23,12 @@ from collections.abc import Callable
 from typing import Final
 
 from attrs import define, field
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
-from kvdb.node.pump import Pump
+from kvdb.node.raft_state import RaftState
+from kvdb.store.store import Store
+from kvdb.wal.log import WriteAheadLog
 
 FREE_SLICE_SECONDS: Final = 0.0001
 """The time after which a slice of background work takes no further items.  Finishing
@@ -49,17 +51,20 @@ class FreeTime:
         argument tells whether the time of the slice is used up.
     """
 
-    _pump: Pump
+    _clock: IReactorTime
+    _store: Store
+    _log: WriteAheadLog
+    _raft: RaftState
+    _fail: Callable[[Failure], None]
     _work: Callable[[Callable[[], bool]], bool]
     _call: IDelayedCall | None = field(default=None, init=False)
     _last_index: int = field(default=0, init=False)  # of the log, when the pause began
 
     def wake(self) -> None:
         """Start the work once the member is free, unless that is already arranged."""
-        pump = self._pump
-        if self._call is None and pump.running:
-            self._last_index = pump.log.last_index()
-            self._call = pump.clock.callLater(QUIET_SECONDS, self._time_turn)
+        if self._call is None and self._raft.running:
+            self._last_index = self._log.last_index()
+            self._call = self._clock.callLater(QUIET_SECONDS, self._time_turn)
 
     def stop(self) -> None:
         """Do no more of the work until `wake` is called."""
@@ -68,14 +73,13 @@ class FreeTime:
             self._call = None
 
     def _time_turn(self) -> None:
-        clock = self._pump.clock
+        clock = self._clock
         self._call = clock.callLater(0, self._end_turn, clock.seconds())
 
     def _end_turn(self, began: float) -> None:
         self._call = None
-        pump = self._pump
-        now, last_index = pump.clock.seconds(), pump.log.last_index()
-        if last_index > pump.store.applied_index:
+        now, last_index = self._clock.seconds(), self._log.last_index()
+        if last_index > self._store.applied_index:
             # A write is in flight.  It may be so for long, so the owner calls `wake`
             # when entries are applied, and nothing polls meanwhile.
             return
@@ -84,7 +88,7 @@ class FreeTime:
             return
         deadline = now + FREE_SLICE_SECONDS
         try:
-            if self._work(lambda: pump.clock.seconds() >= deadline):
+            if self._work(lambda: self._clock.seconds() >= deadline):
                 self._time_turn()
         except Exception:
-            pump.fail(Failure())
+            self._fail(Failure())

@@ -30,15 +30,20 @@ from collections.abc import Callable
 from typing import Final
 
 from attrs import define, field
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
+from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.reports import FRESH_SECONDS
-from kvdb.node.pump import Pump
+from kvdb.node.raft_state import RaftState
+from kvdb.node.settings import NodeSettings
 from kvdb.node.storage.garbage import INHERITED_GARBAGE_BYTES
+from kvdb.node.writes.write_gate import WriteGate
 from kvdb.peer.report import HistoryReport, MemberReport
 from kvdb.store.engine.base import Engine
 from kvdb.store.history import MARK_BYTES
 from kvdb.store.membership.member_rules import voters_of
+from kvdb.store.store import Store
 
 log = Logger(namespace="kvdb.node")
 
@@ -85,7 +90,8 @@ _UNLIMITED: Final = sys.maxsize
 class _Dip:
     """Tells a disk that has only just become full from one that stays full."""
 
-    _pump: Pump
+    _clock: IReactorTime
+    _store: Store
     _began: tuple[float, int] | None = None  # the time, and `Store.deleted_bytes`
 
     def may_pass(self, *, is_full: bool) -> bool:
@@ -93,7 +99,7 @@ class _Dip:
         if not is_full:
             self._began = None
             return False
-        now, deleted = self._pump.clock.seconds(), self._pump.store.deleted_bytes
+        now, deleted = self._clock.seconds(), self._store.deleted_bytes
         self._began = self._began or (now, deleted)
         since, deleted_before = self._began
         # Clients that delete keys to free space gain none until the history is cut.
@@ -112,7 +118,12 @@ class HistorySpace:
     @ivar is_short: whether this member's headroom is running out.
     """
 
-    _pump: Pump
+    _clock: IReactorTime
+    _settings: NodeSettings
+    _store: Store
+    _raft: RaftState
+    _disk: DiskHealth
+    _gate: WriteGate
     report_of: Callable[[int], tuple[float, MemberReport] | None]
     limit: int = field(default=_UNLIMITED, init=False)
     is_reclaim_due: bool = field(default=False, init=False)
@@ -131,7 +142,8 @@ class HistorySpace:
     _earlier_dip: _Dip = field(init=False)  # of the voters that run an earlier release
 
     def __attrs_post_init__(self) -> None:
-        self._own_dip, self._earlier_dip = _Dip(self._pump), _Dip(self._pump)
+        self._own_dip = _Dip(self._clock, self._store)
+        self._earlier_dip = _Dip(self._clock, self._store)
 
     def report(self) -> HistoryReport:
         """What this member tells the others about its space for history."""
@@ -147,25 +159,25 @@ class HistorySpace:
 
     def note_reclaim(self) -> None:
         """Record that the engine is asked to rewrite all of its files."""
-        self._reclaiming_bytes = self._pump.store.swept_bytes()
+        self._reclaiming_bytes = self._store.swept_bytes()
 
     def check(self) -> None:
         """Update the findings, and the rate of writes.  Called at every tick."""
         before = self._own_limit
-        self._own_limit, self._pump.gate.space_rate = _UNLIMITED, math.inf
+        self._own_limit, self._gate.space_rate = _UNLIMITED, math.inf
         self.is_reclaim_due = self.is_short = False
         # A damaged store is neither swept nor rewritten.
-        if not self._pump.store.engine.damage.reason:
+        if not self._store.engine.damage.reason:
             self._follow_engine()
             self._measure()
-        if self._own_dip.may_pass(is_full=self._pump.disk.full is not None):
+        if self._own_dip.may_pass(is_full=self._disk.full is not None):
             self._own_limit = before
         self._ask_voters()
         self._update_warning()
 
     def _follow_engine(self) -> None:
         """Keep track of how much discarded history has left the engine's files."""
-        store = self._pump.store
+        store = self._store
         if store.engine is not self._engine:
             # A snapshot brings no garbage, but the files of an earlier run may.
             inherited = INHERITED_GARBAGE_BYTES if self._engine is None else 0
@@ -176,8 +188,8 @@ class HistorySpace:
 
     def _measure(self) -> None:
         """Work out how much history this member's own disk can keep."""
-        store, settings = self._pump.store, self._pump.settings
-        headroom = self._pump.disk.headroom()
+        store, settings = self._store, self._settings
+        headroom = self._disk.headroom()
         # The headroom may be ample only because history was cut, so a warning ends by
         # the figure below, which then exceeds the present history.
         if headroom is None or (
@@ -194,7 +206,7 @@ class HistorySpace:
         margin = min(available - available // HISTORY_SHARE, AMPLE_HEADROOM_BYTES)
         limit = (available - margin) * max(counted, 1) // max(on_disk, 1)
         limit = min(limit, _UNLIMITED)
-        self._own_limit = max(limit, 0 if self._pump.disk.full else MIN_HISTORY_BYTES)
+        self._own_limit = max(limit, 0 if self._disk.full else MIN_HISTORY_BYTES)
 
         least = max(headroom // 2, MIN_HISTORY_BYTES)
         swept = store.swept_bytes() - self._reclaimed_bytes
@@ -202,13 +214,13 @@ class HistorySpace:
         self.is_short = headroom < margin // 2 or headroom < 0
         if self.is_short and garbage > least and settings.compacts_history:
             rate = max(headroom / HEADROOM_SECONDS, MIN_BYTES_PER_SECOND)
-            self._pump.gate.space_rate = rate
+            self._gate.space_rate = rate
 
     def _ask_voters(self) -> None:
         """Set `limit` from the reports of the voters."""
         limits, earlier_full = [], 0
-        for node in voters_of(self._pump.store.conf_state):
-            if node == self._pump.node_id:
+        for node in voters_of(self._store.conf_state):
+            if node == self._raft.node_id:
                 limits.append(self._own_limit)
             elif (found := self.report_of(node)) is None:
                 limits.append(_UNLIMITED)
@@ -226,8 +238,8 @@ class HistorySpace:
 
     def _update_warning(self) -> None:
         """Warn while the history begins where a lack of space has cut it."""
-        store, now = self._pump.store, self._pump.clock.seconds()
-        if self.limit < self._pump.settings.history_bytes:
+        store, now = self._store, self._clock.seconds()
+        if self.limit < self._settings.history_bytes:
             self._limited_at = now
             if 0 < store.compacted_revision <= self._cut_revision:
                 self._cut_at = now

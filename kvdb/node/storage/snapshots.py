@@ -15,21 +15,25 @@ not be read from the store.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Protocol
 
 from attrs import define, evolve, field
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.node.health.disk_health import DiskHealth
+from kvdb.node.raft_state import RaftControl, RaftObserver
+from kvdb.node.writes.proposals import Proposals
 from kvdb.peer.snapshots import SnapshotDeclined, SnapshotRefused
 from kvdb.raft.messages import Message, Snapshot
 from kvdb.store.engine.base import SLOW_BACKLOG, EngineError
 from kvdb.store.snapshots.snapshot import SnapshotReceiver
 from kvdb.store.store import Store
 from kvdb.wal.filesystem import DiskFull
+from kvdb.wal.log import WriteAheadLog
 
 log = Logger(namespace="kvdb.node")
 
@@ -57,10 +61,11 @@ class SnapshotNetwork(Protocol):
 
 
 @define(slots=True, eq=False)
-class Snapshots(PumpObserver):
+class Snapshots(RaftObserver):
     """
     Sends snapshots of the store to other members, and receives and installs theirs.
 
+    @ivar receive: passes a message to the Raft core, and processes what it produces.
     @ivar installed: called when a snapshot has replaced the store.
     @ivar store_bytes_of: returns the size of a member's store, or 0 if it is unknown.
     @ivar count_sent: the number of snapshots sent that arrived.
@@ -68,10 +73,15 @@ class Snapshots(PumpObserver):
     @ivar count_installed: the number of snapshots installed on this member.
     """
 
+    clock: IReactorTime
     store: Store
+    log: WriteAheadLog
+    raft: RaftControl
+    disk: DiskHealth
+    receive: Callable[[Sequence[Message]], None]
+    proposals: Proposals
     network: SnapshotNetwork
     installed: Callable[[], None]
-    pump: Pump
     store_bytes_of: Callable[[int], int]
     count_sent: int = 0
     count_failed: int = 0
@@ -86,9 +96,9 @@ class Snapshots(PumpObserver):
         if self._incoming is not None:
             self._incoming.poll()
         for node, until in list(self._paused_until.items()):
-            if self.pump.clock.seconds() >= until:
+            if self.clock.seconds() >= until:
                 del self._paused_until[node]
-                self.pump.report_snapshot(node, False)
+                self.raft.report_snapshot(node, False)
 
     def stop(self) -> None:
         """
@@ -138,11 +148,11 @@ class Snapshots(PumpObserver):
                 # The Raft core offers another snapshot as soon as it learns of the
                 # failure.  This cause may last, so report the failure only after a
                 # pause.
-                self._paused_until[message.to] = self.pump.clock.seconds() + self._pause
+                self._paused_until[message.to] = self.clock.seconds() + self._pause
                 self._pause = min(2 * self._pause, PAUSE_SECONDS)
             else:
                 self._pause = 1.0
-                self.pump.report_snapshot(message.to, not failed)
+                self.raft.report_snapshot(message.to, not failed)
 
         sent.addBoth(ended)
 
@@ -161,7 +171,7 @@ class Snapshots(PumpObserver):
             # Otherwise each broken transfer to a slow disk would add its write buffers.
             raise SnapshotRefused("an earlier copy of the store is still being removed")
         size = self.store_bytes_of(message.from_)
-        has_failed = self.pump.clock.seconds() < self._require_full_size_until
+        has_failed = self.clock.seconds() < self._require_full_size_until
         self._require_free_space(size if has_failed else size // 2)
         self._incoming = Incoming(self, message, self.store.receive_snapshot())
         return self._incoming
@@ -169,10 +179,10 @@ class Snapshots(PumpObserver):
     def _require_free_space(self, size: int) -> None:
         store = self.store
         try:
-            self.pump.disk.room()
+            self.disk.room()
         except DiskFull as error:
             raise SnapshotRefused(str(error)) from None
-        space = self.pump.log.space(store.engines.directory)
+        space = self.log.space(store.engines.directory)
         if space is not None and space.free - store.unflushed_bytes < size:
             raise SnapshotRefused(
                 f"no space on the disk for {store.engines.directory}:"
@@ -189,7 +199,7 @@ class Snapshots(PumpObserver):
         try:
             self._require_free_space(size)
         except SnapshotRefused:
-            self._require_full_size_until = self.pump.clock.seconds() + NO_ROOM_SECONDS
+            self._require_full_size_until = self.clock.seconds() + NO_ROOM_SECONDS
             raise
 
     def received(self, message: Message, receiver: SnapshotReceiver) -> None:
@@ -200,10 +210,10 @@ class Snapshots(PumpObserver):
         snapshot = message.snapshot
         assert snapshot is not None, "a MsgSnap without its snapshot"
         self._received = (snapshot, receiver)
-        self.pump.receive([message])
+        self.receive([message])
         # Compare the identity: the core may still hold another one at the same index,
         # which is installed and not yet synced.
-        if self.pump.status().snapshot is not snapshot:
+        if self.raft.status().snapshot is not snapshot:
             log.info(
                 "ignored the snapshot at index {index}: it contains nothing new",
                 index=snapshot.index,
@@ -222,7 +232,7 @@ class Snapshots(PumpObserver):
         )
         self.store.install(self._received[1])
         self._received = None
-        self.pump.proposals.forget_outcomes()
+        self.proposals.forget_outcomes()
         self.count_installed += 1
         log.info("installed the snapshot at index {index}", index=snapshot.index)
         self.installed()

@@ -21,7 +21,7 @@ Rules:
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -72,10 +72,8 @@ class WriteGate:
     Refuses writes while disks are full, and limits their rate while the storage engine
     is behind with writing data to disk.
 
-    @ivar full_voters: returns the other voters whose disks are full, if no majority can
-        commit without them.
-    @ivar others_full: an error message that names those voters, updated at each tick of
-        the timer; empty if there are none.
+    @ivar others_full: an error message that names the other voters whose full disks
+        keep a majority from committing; empty if there are none.
     @ivar allowance: the bytes that may be proposed until the next tick.  The last
         proposals may exceed it, and the excess is deducted from the following
         allowances.
@@ -91,7 +89,6 @@ class WriteGate:
     _disk: DiskHealth
     _log_bound: LogBound
     _warnings: RateLimitedLog
-    full_voters: Callable[[], Sequence[int]]
     others_full: str = ""
     allowance: float = math.inf
     is_stalled: bool = False
@@ -247,15 +244,17 @@ class WriteGate:
             " them faster than its disk takes them"
         )
 
-    def ticked(self, seconds: float) -> None:
+    def ticked(self, seconds: float, full_voters: Sequence[int]) -> None:
         """
         Check whether full disks on other members prevent commits, and set how many
         bytes may be proposed until the next tick of the timer, depending on how far the
         storage engine is behind with writing to disk.
 
         @param seconds: the length of a tick.
+        @param full_voters: the other voters whose disks are full, if no majority can
+            commit without them.
         """
-        voters = ", ".join(map(str, self.full_voters()))
+        voters = ", ".join(map(str, full_voters))
         self.others_full = voters and f"no space on the disks of members {voters}"
         most = _written_by_deletion(_LARGEST_DELETION, MAX_KEY_BYTES)
         self.is_tight = self._disk.flush_room() < most

@@ -79,12 +79,10 @@ class Metrics(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield the current value of each of the member's metrics."""
         assert self._site and self._site.calls, "add_site was not called"
-        pump = self.node.pump
-        fullest = pump.disk.fullest()
+        fullest = self.node.disk.fullest()
         scrape = Scrape(
             node=self.node,
-            pump=pump,
-            raft=pump.status(),
+            raft=self.node.raft.status(),
             peers=self.peers,
             links={n: one for n, one in self.peers.status().items() if one.is_member},
             site=self._site,

@@ -26,7 +26,6 @@ from kvdb.health import Condition
 from kvdb.http.site import Site
 from kvdb.node.backup.progress import BackupProgress
 from kvdb.node.node import Node
-from kvdb.node.pump import Pump
 from kvdb.peer.peers import Peers, PeerStatus
 from kvdb.raft.messages import NO_NODE
 from kvdb.raft.status import Status
@@ -43,7 +42,6 @@ class Scrape:
     """
 
     node: Node
-    pump: Pump
     raft: Status
     peers: Peers
     links: Mapping[int, PeerStatus]
@@ -103,7 +101,7 @@ METRICS: Final = (
     Row(
         "kvdb_server_is_leader",
         GAUGE,
-        lambda s: s.pump.leading,
+        lambda s: s.node.raft.leading,
         "Whether this member is the leader: 1 or 0.",
     ),
     Row(
@@ -121,7 +119,7 @@ METRICS: Final = (
     Row(
         "kvdb_server_leader_changes_seen",
         COUNTER,
-        lambda s: s.pump.leader_changes,
+        lambda s: s.node.pump.leader_changes,
         "Number of leader changes seen by this member.",
     ),
     Row(
@@ -146,13 +144,13 @@ METRICS: Final = (
     Row(
         "kvdb_server_proposals_pending",
         GAUGE,
-        lambda s: len(s.pump.proposals),
+        lambda s: len(s.node.pump.proposals),
         "Number of writes on this member that wait for their outcome.",
     ),
     Row(
         "kvdb_server_proposals_failed",
         COUNTER,
-        lambda s: s.pump.proposals.failed,
+        lambda s: s.node.pump.proposals.failed,
         "Number of writes on this member that were refused or timed out.",
         ["reason"],
     ),
@@ -202,7 +200,7 @@ METRICS: Final = (
     Row(
         "kvdb_commit_duration_seconds",
         HISTOGRAM,
-        lambda s: s.pump.proposals.durations,
+        lambda s: s.node.pump.proposals.durations,
         "Seconds from the arrival of a write until it is applied, for a sample.",
     ),
     Row(
@@ -229,13 +227,13 @@ METRICS: Final = (
     Row(
         "kvdb_disk_wal_fsync_duration_seconds",
         HISTOGRAM,
-        lambda s: s.pump.writer.durations,
+        lambda s: s.node.pump.writer.durations,
         "Seconds to sync written log entries to the disk.",
     ),
     Row(
         "kvdb_disk_backend_commit_duration_seconds",
         HISTOGRAM,
-        lambda s: s.pump.applier.latency,
+        lambda s: s.node.pump.applier.latency,
         "Seconds to apply a batch of log entries to the store.",
     ),
     Row(
@@ -271,7 +269,7 @@ METRICS: Final = (
     Row(
         "kvdb_log_size_bytes",
         GAUGE,
-        lambda s: s.pump.log.size_bytes,
+        lambda s: s.node.log.size_bytes,
         "Size of this member's Raft log in bytes.",
     ),
     Row(

@@ -162,10 +162,10 @@ class Observer:
             return
         seen = self._seen.get(machine.node_id)
         if seen is None or seen.life != machine.lives:
-            if not node.pump.running:
+            if not node.raft.running:
                 return
             seen = self._begin(machine, node)
-        core = node.pump.raw_node.raft
+        core = node.raft.core
         log = core.log
         unstable = log.unstable
         entries = unstable.entries
@@ -184,7 +184,7 @@ class Observer:
         store = node.store
         if store.revision > self.chronicle.revision:
             self.chronicle.read(store)
-        if not node.pump.running:
+        if not node.raft.running:
             # The last event was checked: its changes to the log may be on disk.
             return
         self._check_whole_entries(machine, store, seen)
@@ -237,7 +237,7 @@ class Observer:
             elif message.type is MessageType.APP_RESP:
                 if machine.node is not None and seen.life == machine.lives:
                     # A quick disk may have synced the entries in this same event.
-                    core = machine.node.pump.raw_node.raft
+                    core = machine.node.raft.core
                     self._look_at_core(machine, core, seen)
                 seen.promised = max(seen.promised, message.term)
                 # A slow disk may delay a response of an earlier term until its
@@ -283,7 +283,7 @@ class Observer:
         )
         seen.applied = node.store.applied_index
         seen.revision = node.store.revision
-        seen.committed = node.pump.raw_node.raft.log.committed
+        seen.committed = node.raft.core.log.committed
         seen.first, seen.terms = first, terms
         if old is not None and old.member_id == seen.member_id:
             self._compare_lives(machine, old, seen, log.hard_state)

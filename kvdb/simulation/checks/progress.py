@@ -156,7 +156,7 @@ class Progress:
         leader = self.cluster.leader()
         if leader is None or leader.node is None:
             return False
-        term = leader.node.pump.raw_node.raft.term
+        term = leader.node.raft.core.term
         nodes = [self.cluster.machines[member].node for member in self.serving]
         return all(node and node.store.applied_term == term for node in nodes)
 
@@ -164,7 +164,7 @@ class Progress:
         cluster = self.cluster
         for member, machine in cluster.machines.items():
             node = machine.node
-            if member in cluster.left or (node and node.membership.is_leaving):
+            if member in cluster.left or (node and node.membership.is_leaving()):
                 raise self._violation(f"member {member} takes itself for removed")
         elected = cluster.counts["elections"] - self._elections_before
         if elected > self.elections:

@@ -23,7 +23,7 @@ class Reporting(Cluster):
             report = decode_report(encode_report(sender.report()))
             for node in self.nodes():
                 if node is not sender:
-                    node.report_received(sender.pump.node_id, report)
+                    node.report_received(sender.raft.node_id, report)
         self.clock.callLater(0.5, self._exchange_reports)
 
     def wait(self, seconds):

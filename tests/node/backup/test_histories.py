@@ -114,7 +114,7 @@ def test_an_upgrade_continues_the_period(monkeypatch):
         before = cluster.state()
         assert read_layout(cluster.place) == 1
     cluster.back_up()
-    cluster.lead(cluster.leader().pump.node_id % 3 + 1)
+    cluster.lead(cluster.leader().raft.node_id % 3 + 1)
     cluster.back_up()
     assert read_layout(cluster.place) == 2
     [period] = Catalog.read(cluster.place).periods()
@@ -128,7 +128,7 @@ def test_a_deposed_leader_ships_what_its_successor_may_lack():
     cluster = BackedUp(3)
     cluster.back_up()
     former = cluster.leader()
-    successor = former.pump.node_id % 3 + 1
+    successor = former.raft.node_id % 3 + 1
     cluster.restart(successor, None, backup_url="")
     cluster.put(former, b"last", b"v")
     cluster.lead(successor)
@@ -148,7 +148,7 @@ def test_a_member_that_has_just_joined_leads_without_a_gap():
     cluster.until(lambda: 2 in store.conf_state.voters)
     leader = cluster.lead(2)
     [history] = read_histories(cluster.place)
-    assert leader.pump.log.first_index() > history.fulls[0].last + 1
+    assert leader.log.first_index() > history.fulls[0].last + 1
     cluster.put(leader, b"k", b"v")
     cluster.wait(22)
     [period] = Catalog.read(history.storage).periods()
@@ -162,7 +162,7 @@ def test_a_leader_change_after_the_first_login_is_no_fork():
     command = ChangeAccounts(AccountChange.SET_TOKEN_KEY, secret=b"signing key")
     cluster.result(leader.write(command))
     cluster.wait(1.5)
-    cluster.lead(leader.pump.node_id % 3 + 1)
+    cluster.lead(leader.raft.node_id % 3 + 1)
     cluster.back_up()
     assert len(read_histories(cluster.place)) == 1
     assert cluster.leader().status().warnings == []

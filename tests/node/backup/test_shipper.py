@@ -197,7 +197,7 @@ def test_a_new_leader_continues_the_chain_although_the_logs_were_compacted():
     cluster.wait(2)
     assert all(warns(node, "fails: the storage is down") for node in cluster.nodes())
     assert all(node.store.durable_index > 50 for node in cluster.nodes())
-    cluster.machines[cluster.leader().pump.node_id].crash()
+    cluster.machines[cluster.leader().raft.node_id].crash()
     cluster.storage.recover()
     cluster.write(30)
     cluster.catch_up()
@@ -206,7 +206,7 @@ def test_a_new_leader_continues_the_chain_although_the_logs_were_compacted():
     cluster.write(30)
     cluster.wait(1)
     for node in cluster.nodes():
-        assert node.pump.log.first_index() > 50
+        assert node.log.first_index() > 50
         assert node.status().warnings == []
 
 
@@ -215,7 +215,7 @@ def test_beyond_the_bound_the_log_is_cut_and_a_new_chain_begins():
     cluster.storage.down = ALL
     cluster.write(100, size=1000)
     cluster.wait(1)
-    assert all(node.pump.log.first_index() > 50 for node in cluster.nodes())
+    assert all(node.log.first_index() > 50 for node in cluster.nodes())
     cluster.storage.recover()
     cluster.catch_up()
     cluster.write(1)
@@ -247,7 +247,7 @@ def test_unshipped_entries_do_not_make_writes_wait_at_the_bound_of_the_log():
     for _ in range(100):
         cluster.result(leader.write(Put(b"k", b"v" * 10_000)), seconds=0.05)
         cluster.wait(0.04)
-    assert leader.pump.log.file_bytes > 1_000_000
+    assert leader.log.file_bytes > 1_000_000
 
 
 def test_hanging_storage_gets_no_further_calls_and_is_warned_of():
@@ -311,11 +311,11 @@ def test_a_deposed_leader_abandons_its_full_backup():
     cluster = BackedUp(3, storage)
     cluster.until(lambda: storage.waiting)
     former = cluster.leader()
-    cluster.lead(former.pump.node_id % 3 + 1)
+    cluster.lead(former.raft.node_id % 3 + 1)
     cluster.until(lambda: len(storage.waiting) == 2)
     storage.recover()
     assert len(storage.fulls) == 1
-    cluster.lead(former.pump.node_id)
+    cluster.lead(former.raft.node_id)
     cluster.write(1)
     cluster.catch_up()
     assert (len(storage.fulls), former.status().warnings) == (1, [])
@@ -475,7 +475,7 @@ def test_a_stop_waits_only_briefly_for_hanging_storage():
 
 def test_a_directory_of_each_machine_gets_its_own_chain_and_a_warning():
     cluster = started()
-    other, own_directory = cluster.leader().pump.node_id % 3 + 1, Storage()
+    other, own_directory = cluster.leader().raft.node_id % 3 + 1, Storage()
     cluster.restart(other, own_directory)
     cluster.wait(1)
     leader = cluster.lead(other)
@@ -492,7 +492,7 @@ def test_the_signing_key_is_not_shipped_and_its_absence_is_no_fork():
     index = cluster.leader().store.applied_index
     cluster.wait(2)
     assert b"signing key" not in cluster.storage.entries[index].data
-    leader = cluster.lead(cluster.leader().pump.node_id % 3 + 1)
+    leader = cluster.lead(cluster.leader().raft.node_id % 3 + 1)
     cluster.write(1)
     cluster.catch_up()
     assert not warns(leader, "backup")

@@ -21,14 +21,14 @@ def test_late_votes_do_not_count_for_a_shorter_log() -> None:
     cluster = Cluster(5)
     leader = cluster.leader()
     cluster.settle()
-    first = leader.pump.node_id
+    first = leader.raft.node_id
     loser, slow, holder, behind = (n for n in cluster.machines if n != first)
 
     def wait(seconds: float) -> None:
         """Advance the time without elections by timeout."""
         for _ in range(round(seconds / DELAY)):
             for node in cluster.nodes():
-                node.pump.raw_node.raft.randomized_election_timeout = 1 << 30
+                node.raft.core.randomized_election_timeout = 1 << 30
             cluster.clock.advance(DELAY)
 
     with mock.patch.object(Failover, "process_gone"):
@@ -43,7 +43,7 @@ def test_late_votes_do_not_count_for_a_shorter_log() -> None:
         cluster.machines[first].start()
         cluster.cut.clear()
         wait(1.1)
-        cluster.node(loser).pump.campaign()
+        cluster.node(loser).raft.campaign()
         wait(0.02)
         cluster.machines[loser].crash()
         cluster.machines[loser].disk.hung = False
@@ -51,11 +51,11 @@ def test_late_votes_do_not_count_for_a_shorter_log() -> None:
         cluster.machines[holder].stop()
         again = cluster.machines[loser].start()
         wait(1.1)
-        again.pump.campaign()
+        again.raft.campaign()
         wait(0.01)
         cluster.machines[slow].disk.hung = False
         wait(0.1)
-    leads = again.pump.leading
+    leads = again.raft.leading
     assert not leads
     cluster.machines[first].start()
     cluster.machines[holder].start()

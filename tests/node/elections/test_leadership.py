@@ -23,8 +23,8 @@ class FullDisks(SynchronousTestCase):
         leader = self.cluster.leader()
         for _ in range(2_000):
             for node in nodes:
-                self.cluster.machines[node.pump.node_id].disk.space = 0
-            if all(node.pump.full for node in nodes):
+                self.cluster.machines[node.raft.node_id].disk.space = 0
+            if all(node.pump.writer.full or node.disk.full for node in nodes):
                 return
             leader.write(Put(b"big", b"x" * 100)).addErrback(lambda _: None)
             self.cluster.run(0.001)
@@ -35,20 +35,20 @@ class FullDisks(SynchronousTestCase):
         for sender in self.cluster.nodes():
             for node in self.cluster.nodes():
                 if node is not sender:
-                    node.report_received(sender.pump.node_id, sender.report())
+                    node.report_received(sender.raft.node_id, sender.report())
 
     def test_leadership_moves_to_a_member_with_space(self) -> None:
         self.report()
         self.fill(self.old)
         self.report()
-        self.cluster.until(lambda: not self.old.pump.leading, 2 * AGAIN_SECONDS)
+        self.cluster.until(lambda: not self.old.raft.leading, 2 * AGAIN_SECONDS)
         new = self.cluster.leader()
         self.assertIn(new, self.others)
         for node in self.others:
             self.cluster.put(node, b"k", b"w")
             self.assertEqual(self.cluster.read(node, b"k"), b"w")
         self.failureResultOf(self.old.write(Put(b"k", b"x")), NoSpace)
-        self.cluster.machines[self.old.pump.node_id].disk.space = 1 << 30
+        self.cluster.machines[self.old.raft.node_id].disk.space = 1 << 30
         self.cluster.run(1)
         self.assertEqual(self.cluster.read(self.old, b"k"), b"w")
         self.cluster.put(self.old, b"k", b"x")
@@ -58,33 +58,33 @@ class FullDisks(SynchronousTestCase):
         self.fill(self.old, full)
         self.report()
         self.cluster.run(2 * AGAIN_SECONDS)
-        self.assertTrue(self.old.pump.leading)
+        self.assertTrue(self.old.raft.leading)
         self.assertEqual(self.old.pump.leader_changes, 1)
         for node in self.cluster.nodes():
             self.assertEqual(self.cluster.read(node, b"k"), b"v")
-        self.cluster.machines[full.pump.node_id].disk.space = 1 << 30
+        self.cluster.machines[full.raft.node_id].disk.space = 1 << 30
         self.cluster.run(1)
         self.report()
-        self.cluster.until(lambda: not self.old.pump.leading, 2 * AGAIN_SECONDS)
+        self.cluster.until(lambda: not self.old.raft.leading, 2 * AGAIN_SECONDS)
         self.cluster.put(self.cluster.leader(), b"k", b"w")
 
     def test_no_transfer_if_the_others_are_not_connected(self) -> None:
-        one, other = (node.pump.node_id for node in self.others)
+        one, other = (node.raft.node_id for node in self.others)
         self.cluster.cut |= {(one, other), (other, one)}
         self.fill(self.old)
         self.report()
         self.cluster.run(2 * AGAIN_SECONDS)
-        self.assertTrue(self.old.pump.leading)
+        self.assertTrue(self.old.raft.leading)
         self.assertEqual(self.cluster.read(self.others[0], b"k"), b"v")
         self.cluster.cut.clear()
         self.report()
-        self.cluster.until(lambda: not self.old.pump.leading, 2 * AGAIN_SECONDS)
+        self.cluster.until(lambda: not self.old.raft.leading, 2 * AGAIN_SECONDS)
         self.cluster.put(self.cluster.leader(), b"k", b"w")
 
     def test_no_transfer_to_members_without_reports(self) -> None:
         self.fill(self.old)
         self.cluster.run(2 * AGAIN_SECONDS)
-        self.assertTrue(self.old.pump.leading)
+        self.assertTrue(self.old.raft.leading)
 
 
 class EarlyAcknowledgements(SynchronousTestCase):

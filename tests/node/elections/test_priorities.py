@@ -39,7 +39,7 @@ class Sites(Cluster):
     def _report(self) -> None:
         self.clock.callLater(1, self._report)
         for sender in self.nodes():
-            own = sender.pump.node_id
+            own = sender.raft.node_id
             report = evolve(sender.report(), **self.changes.get(own, {}))
             for to in sender.network.connected():
                 self.node(to).report_received(own, report)
@@ -53,14 +53,14 @@ class Sites(Cluster):
 
     def wait_for(self, node: int) -> float:
         """Run until `node` leads, and return the time that passed."""
-        seconds = self.seconds_until(lambda: self.node(node).pump.leading, 100)
-        assert self.node(node).pump.leading
+        seconds = self.seconds_until(lambda: self.node(node).raft.leading, 100)
+        assert self.node(node).raft.leading
         self.settle()
         return seconds
 
     def is_calm_for(self, seconds: float) -> bool:
         """Run for `seconds`, and return whether there was no election."""
-        leader = self.leader().pump
+        leader = self.leader().raft
         term = leader.term
         self.seconds_until(lambda: False, seconds)
         return leader.leading and leader.term == term
@@ -76,7 +76,7 @@ class Sites(Cluster):
         """Let the leader hand over as before a stop, and return its successor."""
         self.settle()
         self.result(self.leader().hand_over())
-        return self.leader().pump.node_id
+        return self.leader().raft.node_id
 
 
 @pytest.mark.parametrize("best", [1, 2, 3])
@@ -87,7 +87,7 @@ def test_the_highest_priority_leads_and_no_write_fails(best: int) -> None:
 
     def write() -> bool:
         writes.append(cluster.node(len(writes) % 3 + 1).write(Put(b"k", b"v")))
-        return cluster.node(best).pump.leading
+        return cluster.node(best).raft.leading
 
     assert WAIT_SECONDS - 1 < cluster.seconds_until(write, 30) < 15
     assert len({cluster.result(one).revision for one in writes}) == len(writes)
@@ -101,7 +101,7 @@ def test_the_highest_priority_leads_and_no_write_fails(best: int) -> None:
 def test_equal_priorities_and_round_trips_start_no_transfer(priority: int) -> None:
     cluster = Sites(priority, priority, priority)
     cluster.round_trips = {1: 0.001, 2: 0.001, 3: 0.001}
-    cluster.round_trips[cluster.leader().pump.node_id] = 0.08
+    cluster.round_trips[cluster.leader().raft.node_id] = 0.08
     assert cluster.is_calm_for(20)
 
 

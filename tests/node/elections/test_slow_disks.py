@@ -13,7 +13,7 @@ pytestmark = pytest.mark.logs_errors  # of hung disks
 
 def slow_down(cluster, seconds, nodes=None):
     for node in nodes or cluster.nodes():
-        cluster.machines[node.pump.node_id].disk.sync_delay = seconds
+        cluster.machines[node.raft.node_id].disk.sync_delay = seconds
 
 
 def run(cluster, seconds, each_second=lambda: None):
@@ -26,7 +26,7 @@ def run(cluster, seconds, each_second=lambda: None):
 
 
 def leaders(cluster):
-    return [node for node in cluster.nodes() if node.pump.leading]
+    return [node for node in cluster.nodes() if node.raft.leading]
 
 
 def write_for(cluster, seconds):
@@ -55,11 +55,11 @@ def settled(size, seed=0):
 @pytest.mark.parametrize("seconds", [1.5, 3.0])
 def test_disks_that_become_slow_together_keep_their_leader(size, seconds):
     cluster, leader, *_ = settled(size)
-    term = leader.pump.term
+    term = leader.raft.term
     cluster.run(0.3)  # so that the last reports show fast disks
     slow_down(cluster, seconds)
     write_for(cluster, 10)
-    assert (leaders(cluster), leader.pump.term) == ([leader], term)
+    assert (leaders(cluster), leader.raft.term) == ([leader], term)
     assert list(leader.health.conditions) == [Condition.DISK_SLOW]
     assert leader.status().alarms == []
 
@@ -70,22 +70,22 @@ def test_disks_that_become_slow_together_keep_their_leader(size, seconds):
 def test_a_cluster_of_slow_disks_elects_a_leader_and_keeps_it(size, seed):
     cluster, old, *_ = settled(size, seed)
     slow_down(cluster, 3.0)
-    cluster.machines[old.pump.node_id].stop()
+    cluster.machines[old.raft.node_id].stop()
     for node in cluster.nodes():
-        node.process_gone(old.pump.node_id)
+        node.process_gone(old.raft.node_id)
     run(cluster, 30)
     [leader] = leaders(cluster)
-    term = leader.pump.term
+    term = leader.raft.term
     write_for(cluster, 3)
-    assert (leaders(cluster), leader.pump.term) == ([leader], term)
+    assert (leaders(cluster), leader.raft.term) == ([leader], term)
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_fast_candidate_waits_for_slow_voters(seed):
     cluster, old, slow, _ = settled(3, seed)
-    cluster.isolate(slow.pump.node_id)
+    cluster.isolate(slow.raft.node_id)
     cluster.put(old, b"k", b"v")  # so that the slow member cannot win
-    cluster.machines[old.pump.node_id].stop()
+    cluster.machines[old.raft.node_id].stop()
     cluster.cut.clear()
     slow_down(cluster, 3.0, [slow])
     run(cluster, 25)
@@ -114,7 +114,7 @@ def test_a_slow_follower_serves_reads_that_fit_into_the_request_timeout():
     def write_and_read():
         assert Condition.BEHIND not in slow.health.conditions
         leader.write(Put(b"k", b"v"))
-        slow.pump.read_barrier().addBoth(reads.append)
+        slow.requests.read_barrier().addBoth(reads.append)
 
     run(cluster, 20, write_and_read)
     assert len(reads) > 10 and set(reads) == {None}
@@ -137,7 +137,7 @@ def test_a_hung_leader_hands_over_even_to_a_slow_member():
     cluster, old, *_ = settled(3)
     slow_down(cluster, 1.5)
     write_for(cluster, 2)
-    cluster.machines[old.pump.node_id].disk.hung = True
+    cluster.machines[old.raft.node_id].disk.hung = True
     old.write(Put(b"k", b"v")).addErrback(lambda _: None)
     run(cluster, 12)
     assert leaders(cluster) not in ([], [old])
@@ -159,12 +159,12 @@ def test_the_timer_is_held_for_a_bounded_time_and_never_with_a_leader():
 
 def test_syncs_that_fit_into_the_request_timeout_keep_the_leader():
     cluster, leader, *_ = settled(3)
-    term, results = leader.pump.term, []
+    term, results = leader.raft.term, []
     slow_down(cluster, 5.8)
     for _ in range(2):
         leader.write(Put(b"k", b"v")).addBoth(results.append)
         run(cluster, 7)
-    assert (leaders(cluster), leader.pump.term) == ([leader], term)
+    assert (leaders(cluster), leader.raft.term) == ([leader], term)
     assert [hasattr(one, "revision") for one in results] == [True, True]
 
 
@@ -173,7 +173,7 @@ def test_a_hung_leader_gives_way_to_slow_members_that_never_have_its_whole_log()
     cluster, old, other, _ = settled(3)
     slow_down(cluster, 3.0)
     write_for(cluster, 2)
-    cluster.machines[old.pump.node_id].disk.hung = True
+    cluster.machines[old.raft.node_id].disk.hung = True
     run(cluster, 40, lambda: other.write(Put(b"k", b"v")).addErrback(lambda _: None))
     assert leaders(cluster) not in ([], [old])
 
@@ -184,6 +184,6 @@ def test_a_transfer_waits_for_the_syncs_of_its_election(seconds):
     slow_down(cluster, seconds)
     write_for(cluster, 1)
     results = []
-    old.leadership.transfer(new.pump.node_id).addBoth(results.append)
+    old.leadership.transfer(new.raft.node_id).addBoth(results.append)
     run(cluster, 7)
-    assert (leaders(cluster), results) == ([new], [new.pump.node_id])
+    assert (leaders(cluster), results) == ([new], [new.raft.node_id])

@@ -5,6 +5,7 @@ from twisted.internet.task import Clock
 
 from kvdb.node.health.clocks import READING_SECONDS, Clocks
 from kvdb.peer.report import decode_report, encode_report
+from kvdb.store.commands import Member
 from tests.node.cluster import Cluster
 
 NOON = 1_700_000_000
@@ -13,7 +14,8 @@ NOON = 1_700_000_000
 def member_1(members, own_error, *errors_of_others):
     clock = Clock()
     own = NOON + own_error
-    clocks = Clocks(clock, lambda: own + clock.seconds(), lambda: range(1, members + 1))
+    known = {node: Member(node, "") for node in range(1, members + 1)}
+    clocks = Clocks(clock, lambda: own + clock.seconds(), lambda: known)
     for node, error in enumerate(errors_of_others, 2):
         clocks.received(node, int(1000 * (NOON + error)))
     return clock, clocks

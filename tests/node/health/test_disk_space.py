@@ -54,8 +54,8 @@ class LittleSpace(SynchronousTestCase):
         cluster = Cluster(1, low_space_bytes=100 << 20)
         node = cluster.leader()
         cluster.machines[1].disk.space = 1 << 10
-        node.pump.disk.check()  # as a write does, before the next tick
-        self.assertIsNotNone(node.pump.full)
+        node.disk.check()  # as a write does, before the next tick
+        self.assertIsNotNone(node.pump.writer.full or node.disk.full)
         [alarm] = node.status().alarms
         self.assertIn("left on the disk", alarm)
         cluster.run(1)

@@ -65,7 +65,7 @@ def test_the_removal_of_history_tries_again(monkeypatch, prefix):
     assert not node.store.is_swept
     cluster.run(0.2)
     assert node.store.is_swept
-    assert node.pump.running
+    assert node.raft.running
     assert not node.health.conditions
     assert len(list(node.store.engine.scan(b"b", b"c"))) <= 1
 
@@ -78,7 +78,7 @@ def test_a_watch_that_cannot_read_the_history_is_ended(monkeypatch):
     watch = Served(cluster, node).begin("GET", "/_/watch?key=/k&since=1")
     cluster.until(lambda: b"could not read" in watch.transport.value(), 0.05)
     watch.hang_up()
-    assert node.pump.running
+    assert node.raft.running
 
 
 @pytest.mark.logs_errors

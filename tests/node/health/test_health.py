@@ -4,6 +4,7 @@ the manual lists, on every consumer.
 """
 
 import re
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import maybeDeferred
@@ -14,7 +15,6 @@ from kvdb.health import EFFECTS, Ability, Condition, Unhealthy, from_bits, to_bi
 from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.peer_leads import PeerLeads
 from kvdb.node.node import Node
-from kvdb.node.pump import Pump
 from kvdb.peer.handshake import Refusal, RefusalCode
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.engine.base import FULL_BACKLOG
@@ -42,7 +42,7 @@ def table_of_the_manual():
 
 
 def machine_of(cluster, node):
-    return cluster.machines[node.pump.node_id]
+    return cluster.machines[node.raft.node_id]
 
 
 def served_or_refused(statuses):
@@ -92,7 +92,7 @@ def test_every_consumer_follows_the_table(condition, monkeypatch):
     force(monkeypatch, node, condition)
     if condition is Condition.DISK_SLOW:  # it hands over only while a sync is overdue
         monkeypatch.setattr(DiskHealth, "check", lambda disk: None)
-        node.pump.disk.stalled_for = 1.0
+        node.disk.stalled_for = 1.0
     if condition is Condition.BEHIND:  # it hands over only to members that are ahead
         monkeypatch.setattr(PeerLeads, "is_faster", lambda leads, node: True)
     run_with_reports(cluster, 3.5)
@@ -128,12 +128,12 @@ def test_every_consumer_follows_the_table(condition, monkeypatch):
     assert f"\nkvdb_server_alarms {len(alarms):.1f}\n" in metrics
     assert re.findall(r'_condition\{condition="(.*)"\} 1', metrics) == [name]
     assert ('"errors"' in served.text("POST", "/v3/maintenance/status", b"{}")) == (
-        bool(alarms) or node.pump.leader == 0
+        bool(alarms) or node.raft.leader == 0
     )
     seen = {member.id: member.conditions for member in other.status().members}
-    assert seen[node.pump.node_id] == [name]
+    assert seen[node.raft.node_id] == [name]
 
-    assert node.pump.leading == (row["leads"] == "yes")
+    assert node.raft.leading == (row["leads"] == "yes")
     assert len(node.watches) == (len(watches) if row["watches"] == "yes" else 0)
     assert served_or_refused(served.stale_reads()) == row["stale reads"]
     assert served_or_refused(served.backups()) == row["stale backups"]
@@ -164,13 +164,13 @@ def restart_after_a_crash(cluster, leader, node):
 
 
 def isolate(cluster, leader, node):
-    cluster.isolate(node.pump.node_id)
+    cluster.isolate(node.raft.node_id)
     return node
 
 
 def remove(cluster, leader, node):
     node.stop = lambda why, status: None
-    node.refused(leader.pump.node_id, Refusal(RefusalCode.REMOVED_MEMBER, "removed"))
+    node.refused(leader.raft.node_id, Refusal(RefusalCode.REMOVED_MEMBER, "removed"))
     return node
 
 
@@ -198,9 +198,9 @@ def stall_the_engine(cluster, leader, node):
 
 def lose_its_responses(cluster, leader, node):
     """It hears the leader's heartbeats and reports, but is sent no entries."""
-    cluster.isolate(node.pump.node_id)
+    cluster.isolate(node.raft.node_id)
     cluster.put(leader, b"/k", b"w")
-    cluster.cut = {(node.pump.node_id, leader.pump.node_id)}
+    cluster.cut = {(node.raft.node_id, leader.raft.node_id)}
     return node
 
 
@@ -220,20 +220,20 @@ def delete_the_log(cluster, leader, node):
 def empty_the_directory(cluster, leader, node):
     """It reaches no peer, so nothing tells it that it has lost its data."""
     machine_of(cluster, node).stop()
-    cluster.isolate(node.pump.node_id)
-    return cluster.add(node.pump.node_id).start(members=cluster.first)
+    cluster.isolate(node.raft.node_id)
+    return cluster.add(node.raft.node_id).start(members=cluster.first)
 
 
 def refuse_its_directory(cluster, leader, node):
     node = empty_the_directory(cluster, leader, node)
     refusal = Refusal(RefusalCode.WRONG_INSTANCE, "no", sender=leader.identity)
-    node.refused(leader.pump.node_id, refusal)
+    node.refused(leader.raft.node_id, refusal)
     return node
 
 
 def meet_another_cluster(cluster, leader, node):
     node = empty_the_directory(cluster, leader, node)
-    node.refused(leader.pump.node_id, Refusal(RefusalCode.WRONG_CLUSTER, "no"))
+    node.refused(leader.raft.node_id, Refusal(RefusalCode.WRONG_CLUSTER, "no"))
     return node
 
 
@@ -334,10 +334,10 @@ def test_a_damaged_leader_hands_over_and_still_counts_for_the_majority():
     machine_of(cluster, down).stop()
     corrupt_a_block(cluster, damaged, damaged)
     run_with_reports(cluster, 1)
-    assert healthy.pump.leading
+    assert healthy.raft.leading
     cluster.put(healthy, b"/other", b"v")
     with pytest.raises(Unavailable, match="did not take over"):
-        cluster.result(healthy.transfer_leadership(damaged.pump.node_id))
+        cluster.result(healthy.transfer_leadership(damaged.raft.node_id))
     alarms = Served(cluster, damaged).text("POST", "/v3/maintenance/alarm", b"{}")
     assert "CORRUPT" in alarms
 
@@ -347,7 +347,7 @@ def test_a_leader_that_stops_prefers_a_healthy_successor():
     corrupt_a_block(cluster, leader, first)
     run_with_reports(cluster, 1)
     cluster.result(leader.hand_over())
-    assert second.pump.leading
+    assert second.raft.leading
 
 
 def test_a_watch_that_meets_damage_in_the_history_is_ended():
@@ -364,10 +364,10 @@ def test_a_member_without_its_files_does_not_count_for_the_majority():
     delete_the_log(cluster, leader, gone)
     machine_of(cluster, down).stop()
     cluster.run(0.1)
-    committed = leader.pump.commit_index
+    committed = leader.raft.commit_index
     leader.write(Put(b"/k", b"w")).addErrback(lambda _: None)
     cluster.run(6)
-    assert leader.pump.commit_index == committed
+    assert leader.raft.commit_index == committed
     with pytest.raises(Unhealthy, match="was deleted or moved"):
         cluster.put(gone, b"/k", b"w")
 
@@ -377,7 +377,7 @@ def test_a_member_that_is_down_does_not_count_as_having_space():
     machine_of(cluster, down).stop()
     leave_the_reserve(cluster, leader, small)
     run_with_reports(cluster, 1)
-    with pytest.raises(NoSpace, match=f"members {small.pump.node_id}"):
+    with pytest.raises(NoSpace, match=f"members {small.raft.node_id}"):
         cluster.put(leader, b"/k", b"w")
     cluster.result(leader.write(Delete(b"/k")))
     machine_of(cluster, down).start()
@@ -397,8 +397,8 @@ def test_nor_does_a_member_that_is_connected_but_useless(cause):
     for _ in range(6):
         cluster.run(1)
         for sender in (small, useless):
-            if sender.pump.running:
-                leader.report_received(sender.pump.node_id, sender.report())
+            if sender.raft.running:
+                leader.report_received(sender.raft.node_id, sender.report())
     cluster.run(0.1)
     with pytest.raises(NoSpace):
         cluster.put(leader, b"/k", b"w")
@@ -413,7 +413,7 @@ def hold_the_replay(cluster, node):
     machine.crash()
     node = machine.start()
     node.store.engine.backlog = FULL_BACKLOG
-    node.pump.gate.ticked(0)
+    node.pump.gate.ticked(0, [])
     return node
 
 
@@ -490,7 +490,7 @@ def test_a_member_that_is_killed_and_restarts_alone_never_shows_an_older_state()
     cluster.put(node, b"/k", b"newest")
     assert Served(cluster, node).text("GET", "/k?consistency=stale") == "newest"
     machine = machine_of(cluster, node)
-    cluster.isolate(node.pump.node_id)
+    cluster.isolate(node.raft.node_id)
     machine.stop()
     machine.engines.crash()
     node = machine.start()
@@ -530,7 +530,7 @@ def test_a_member_stays_behind_for_as_long_as_it_lags(monkeypatch):
             receive(node, *held.pop(0)[1])
 
     # It goes on following the leader, since its election timer does not advance.
-    monkeypatch.setattr(Pump, "may_campaign", property(lambda p: p is not node.pump))
+    node.pump.election_timer = SimpleNamespace(counts_tick=lambda *_, **__: False)
     monkeypatch.setattr(Node, "messages_received", receive_late)
     is_behind = []
     for _ in range(30):

@@ -66,14 +66,14 @@ class LeaderlessTests(SynchronousTestCase):
         said = self.said()
         self.assertTrue(any("a leader is known again" in line for line in said), said)
         # From then on elections are logged in full.
-        self.cluster.node(self.cluster.leader().pump.node_id % 2 + 1).pump.campaign()
+        self.cluster.node(self.cluster.leader().raft.node_id % 2 + 1).raft.campaign()
         self.cluster.run(1)
         self.assertTrue(any("pre-candidate" in line for line in self.said()))
 
     def test_a_member_with_a_closed_peer_port_says_so(self) -> None:
         node = self.cluster.node(1)
         self.cluster.cut |= {(2, 1), (3, 1)}
-        self.cluster.until(lambda: node.pump.leader == 0)
+        self.cluster.until(lambda: node.raft.leader == 0)
         self.assertEqual(node.status().warnings, [])
         self.cluster.run((PATIENCE + 1) * self.cluster.settings.election_timeout)
         [line] = [line for line in self.said() if "no leader is known" in line]
@@ -83,11 +83,11 @@ class LeaderlessTests(SynchronousTestCase):
         self.assertIn(node.identity.url, warning)
         self.assertIn(warning, line)
         self.cluster.cut.clear()
-        self.cluster.until(lambda: node.pump.leader != 0)
+        self.cluster.until(lambda: node.raft.leader != 0)
         self.assertEqual(node.status().warnings, [])
 
     def test_a_short_election_is_not_logged(self) -> None:
-        leader = self.cluster.leader().pump.node_id
+        leader = self.cluster.leader().raft.node_id
         self.cluster.machines[leader].stop()
         self.cluster.leader()
         self.cluster.run(1)
@@ -98,7 +98,7 @@ class LeaderlessTests(SynchronousTestCase):
         self.cluster.machines[3].stop()
         node = self.cluster.node(1)
         timeout = self.cluster.settings.election_timeout
-        self.cluster.until(lambda: node.pump.leader == 0)
+        self.cluster.until(lambda: node.raft.leader == 0)
         self.said()
         barrier = node.read_barrier()
         self.cluster.run((PATIENCE + 1) * timeout)

@@ -29,7 +29,7 @@ def write_slowly(monkeypatch, seconds, duration):
         leader.write(Put(b"/k", b"w")).addErrback(lambda _: None)
         cluster.clock.pump([0.05] * 20)
         exchange_reports(cluster)
-        if not leader.pump.leading:
+        if not leader.raft.leading:
             return second
         was_behind |= Condition.BEHIND in leader.health.conditions
     assert was_behind
@@ -79,4 +79,4 @@ def test_a_leader_that_is_outrun_hands_over_before_it_is_behind(
             cluster.clock.pump([0.02] * 5)
         exchange_reports(cluster)
     assert not leader.health.conditions
-    assert leader.pump.leading != hands_over
+    assert leader.raft.leading != hands_over

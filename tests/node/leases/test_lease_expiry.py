@@ -68,7 +68,7 @@ def test_a_lease_ends_in_time(cluster: Cluster) -> None:
 @pytest.mark.slow
 def test_a_renewal_counts_from_when_it_is_applied(cluster: Cluster) -> None:
     grant(cluster)
-    follower = next(node for node in cluster.nodes() if not node.pump.leading)
+    follower = next(node for node in cluster.nodes() if not node.raft.leading)
     for _ in range(4):
         cluster.run(TTL - 1)
         write(cluster, RenewLease(7), follower)
@@ -113,7 +113,7 @@ def test_a_new_leader_knows_the_renewals(cluster: Cluster) -> None:
     grant(cluster)
     cluster.run(TTL / 2)
     leader = cluster.leader()
-    cluster.machines[leader.pump.node_id].crash()
+    cluster.machines[leader.raft.node_id].crash()
     cluster.leader()
     began = cluster.clock.seconds()
     cluster.until(lambda: cluster.leader().store.get(b"/k") is None, 2 * TTL)
@@ -152,7 +152,7 @@ def test_the_clock_of_leases_counts_no_second_twice() -> None:
     cluster = Cluster(3, tick=0.1)
     leader = cluster.leader()
     grant(cluster)
-    term = leader.pump.raw_node.raft.term
+    term = leader.raft.core.term
     before = leader.store.leases.clock_ms
     stale = cluster.result(leader.write(AdvanceLeaseClock(term - 1, 1000)))
     assert stale.status is OutcomeStatus.CONDITION_FAILED

@@ -19,7 +19,7 @@ def with_lease(ttl, size=3):
 
 
 def followers_of(cluster):
-    return [m for m in cluster.machines.values() if not m.node.pump.leading]
+    return [m for m in cluster.machines.values() if not m.node.raft.leading]
 
 
 def followers_down(cluster, seconds):
@@ -117,7 +117,7 @@ def test_leadership_transfers_do_not_delay_the_end_of_a_lease():
 
 
 def crash_the_leader(cluster, _):
-    machine = cluster.machines[cluster.leader().pump.node_id]
+    machine = cluster.machines[cluster.leader().raft.node_id]
     machine.crash()
     cluster.leader()
     machine.start()

@@ -62,7 +62,7 @@ def test_an_expired_lease_ends_in_parts_in_the_order_of_its_keys(cluster):
 @pytest.mark.parametrize("revocations", [1, 2])
 def test_a_revocation_returns_when_all_keys_are_gone(cluster, leads, revocations):
     before = grant(cluster, LONG)
-    node = next(node for node in cluster.nodes() if node.pump.leading == leads)
+    node = next(node for node in cluster.nodes() if node.raft.leading == leads)
     ends = [
         end_lease(node, LEASE).addCallback(lambda end: (end.status, has_ended(node)))
         for _ in range(revocations)

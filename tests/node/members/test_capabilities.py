@@ -44,7 +44,7 @@ UPGRADED = {1: 6, 2: 6, 3: 6}
 def serve(*nodes: Node) -> None:
     """These members serve clients, so they record where."""
     for node in nodes:
-        node.set_client_url(f"http://client:{node.pump.node_id}")
+        node.set_client_url(f"http://client:{node.raft.node_id}")
 
 
 class Upgrades(SynchronousTestCase):
@@ -57,11 +57,11 @@ class Upgrades(SynchronousTestCase):
     def refusal(self, cluster: Cluster, node: Node, command: Command) -> DatabaseError:
         """The error of `command`, which is not in any log."""
         cluster.run(0.5)  # members record data directories
-        last = cluster.leader().pump.raw_node.raft.log.last_index()
+        last = cluster.leader().raft.core.log.last_index()
         with self.assertRaises(DatabaseError) as caught:
             cluster.result(node.write(command))
         cluster.run(0.5)
-        self.assertEqual(cluster.leader().pump.raw_node.raft.log.last_index(), last)
+        self.assertEqual(cluster.leader().raft.core.log.last_index(), last)
         error: DatabaseError = caught.exception
         return error
 

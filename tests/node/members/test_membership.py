@@ -44,14 +44,14 @@ class Records(SynchronousTestCase):
     def serve(self, cluster: Cluster) -> None:
         """All members serve clients."""
         for node in cluster.nodes():
-            node.set_client_url(f"http://client:{node.pump.node_id}")
+            node.set_client_url(f"http://client:{node.raft.node_id}")
 
     def recorded(self, node: Node) -> list[tuple[str, tuple[str, ...]]]:
         return [(m.name, m.client_urls) for m in node.members().values()]
 
     def test_members_record_their_names_and_where_they_serve(self) -> None:
         cluster = Cluster(3)
-        cluster.node(2).pump.settings = NodeSettings(name="two")
+        cluster.node(2).upkeep.settings = NodeSettings(name="two")
         self.serve(cluster)
         names = ("member-1", "two", "member-3")
         expected = [(name, (f"http://client:{n}",)) for n, name in enumerate(names, 1)]
@@ -193,7 +193,7 @@ class ConcurrentChanges(SynchronousTestCase):
     def begin(self, size: int, *down: int) -> Cluster:
         cluster = Cluster(size)
         leader = cluster.leader()
-        if leader.pump.node_id in down:
+        if leader.raft.node_id in down:
             to = next(n for n in cluster.first if n not in down)
             cluster.result(leader.transfer_leadership(to))
         cluster.run(2.0)  # all data directories are registered
@@ -225,7 +225,7 @@ class ConcurrentChanges(SynchronousTestCase):
         stayed = leader.store.members
         index = leader.store.applied_index
         for node in cluster.nodes():
-            if node.pump.node_id in stayed:
+            if node.raft.node_id in stayed:
                 store = node.store
                 cluster.until(lambda s=store: s.applied_index >= index)  # type: ignore[misc]
                 self.assertEqual(store.members.keys(), stayed.keys())
@@ -233,7 +233,7 @@ class ConcurrentChanges(SynchronousTestCase):
     def others(self, cluster: Cluster) -> list[int]:
         """The followers."""
         leader = cluster.leader()
-        return [n.pump.node_id for n in cluster.nodes() if n is not leader]
+        return [n.raft.node_id for n in cluster.nodes() if n is not leader]
 
     def test_two_removals_through_one_member(self) -> None:
         cluster = self.begin(4, 4)
@@ -279,7 +279,7 @@ class ConcurrentChanges(SynchronousTestCase):
             cluster = self.begin(4, 4)
             leader = cluster.leader()
             other = self.others(cluster)[0]
-            nodes = [leader.pump.node_id, other]
+            nodes = [leader.raft.node_id, other]
             if first == "other":
                 nodes.reverse()
             asked = [leader.remove_member(node) for node in nodes]
@@ -297,7 +297,7 @@ class ConcurrentChanges(SynchronousTestCase):
         asked: list[Deferred[Any]] = [
             remove(one, two),
             leader.transfer_leadership(one),
-            remove(two, leader.pump.node_id),
+            remove(two, leader.raft.node_id),
         ]
         outcomes = self.outcomes(cluster, *asked)
         del outcomes[1]
@@ -319,7 +319,7 @@ class ConcurrentChanges(SynchronousTestCase):
             asked = [
                 node.remove_member(gone, token)
                 for node in cluster.nodes()
-                if node.pump.node_id != gone
+                if node.raft.node_id != gone
             ]
             outcomes = self.outcomes(cluster, *asked)
             self.check(cluster, outcomes, done=done)

@@ -24,7 +24,7 @@ def run(cluster, seconds, refused=()):
 
 
 def has_leader(cluster):
-    return any(node.pump.leading for node in cluster.nodes())
+    return any(node.raft.leading for node in cluster.nodes())
 
 
 def test_founders_wait_for_a_silent_member_and_later_only_warn():
@@ -58,7 +58,7 @@ def test_a_late_founder_completes_the_majority_of_a_cluster_with_data():
     cluster = without_member_1(5)
     cluster.machines[5].stop()
     run(cluster, ANSWER_SECONDS + 2)
-    cluster.machines[cluster.leader().pump.node_id].stop()
+    cluster.machines[cluster.leader().raft.node_id].stop()
     late = cluster.machines[5].start()
     run(cluster, 8, refused=(5,))
     assert late.is_ready()

@@ -44,7 +44,7 @@ def twin(cluster, node_id):
 
 
 def obeys(cluster, node):
-    return node.membership.is_leaving or bool(cluster.machines[1].stopped)
+    return node.membership.is_leaving() or bool(cluster.machines[1].stopped)
 
 
 def wipe(cluster, *node_ids):
@@ -98,7 +98,7 @@ def test_members_that_lost_their_data_together_elect_no_leader(cluster):
     for lost in (1, 2):
         cluster.node(lost).refused(3, received(WRONG, cluster.node(3).identity))
     cluster.run(10)
-    assert not node.pump.leader
+    assert not node.raft.leader
     assert "member 3 knows this member by an earlier" in node.status().alarms[0]
     # It was a stranger after all: the real member 3 is new too.
     assert node.judge(Hello(twin(cluster, 3), 1, Purpose.MESSAGES)) is None

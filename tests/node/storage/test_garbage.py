@@ -90,4 +90,4 @@ def test_damage_that_the_check_finds_does_not_stop_the_member(cluster):
     engine = node.store.engine
     engine.corrupt_keys = frozenset(key for key, _ in engine.scan(b"b", b"c"))
     cluster.run(10)
-    assert engine.damage.reason and node.pump.running
+    assert engine.damage.reason and node.raft.running

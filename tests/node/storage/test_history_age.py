@@ -56,13 +56,13 @@ def test_a_clock_that_jumps_and_returns_discards_nothing_early(running_seconds, 
     cluster.clock.advance(1000)
     cluster.machines[1].crash()
     cluster.machines[1].start()
-    pump = cluster.leader().pump
+    node = cluster.leader()
     cluster.run(running_seconds)
     write_each_second(cluster, 3)
-    pump.time_of_day = lambda: cluster.clock.seconds() + error
+    node.clocks._own = lambda: cluster.clock.seconds() + error
     revisions = write_each_second(cluster, 8)
-    pump.time_of_day = cluster.clock.seconds
+    node.clocks._own = cluster.clock.seconds
     cluster.run(30)
-    assert pump.store.compacted_revision == 0
+    assert node.store.compacted_revision == 0
     cluster.run(40)
-    assert pump.store.compacted_revision == revisions[-1]
+    assert node.store.compacted_revision == revisions[-1]

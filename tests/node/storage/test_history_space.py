@@ -21,7 +21,7 @@ def run(cluster, seconds, change=lambda report: report):
         cluster.run(0.5)
         for sender in cluster.nodes():
             for node in set(cluster.nodes()) - {sender}:
-                node.report_received(sender.pump.node_id, change(sender.report()))
+                node.report_received(sender.raft.node_id, change(sender.report()))
 
 
 def with_history(size, **settings):
@@ -34,8 +34,8 @@ def with_history(size, **settings):
 
 def set_disk(cluster, node, size):
     """Leave `size` bytes for the store and its reserve, and the rest to other files."""
-    used = node.store.size_bytes + node.pump.log.file_bytes
-    cluster.machines[node.pump.node_id].disk.space = LOG_AND_MARGIN + size - used
+    used = node.store.size_bytes + node.log.file_bytes
+    cluster.machines[node.raft.node_id].disk.space = LOG_AND_MARGIN + size - used
 
 
 @pytest.mark.slow
@@ -82,7 +82,7 @@ def test_the_warning_outlasts_the_headroom_that_a_cut_gains(monkeypatch):
     cut = node.store.compacted_revision
     set_disk(cluster, node, 90 * MIB)
     run(cluster, 8)
-    headroom, status = node.pump.disk.headroom(), node.status()
+    headroom, status = node.disk.headroom(), node.status()
     assert headroom > 20 * MIB
     assert SHORTENED in status.warnings
     assert status.compacted_revision == cut
@@ -94,7 +94,7 @@ def test_a_disk_that_is_full_for_a_moment_costs_no_history():
     for _ in range(2):
         set_disk(cluster, node, -140 * MIB)
         run(cluster, 8)
-        assert node.pump.disk.full
+        assert node.disk.full
         disk.space = 100 << 30
         run(cluster, 1)
     assert node.store.compacted_revision == 0
@@ -134,7 +134,7 @@ def test_nothing_is_discarded_or_slowed_if_all_history_is_to_be_kept():
 def test_only_a_majority_shortens_the_history():
     cluster = with_history(3)
     first, second, third = cluster.nodes()
-    cluster.machines[first.pump.node_id].disk.space = MIB
+    cluster.machines[first.raft.node_id].disk.space = MIB
     run(cluster, 12)
     assert second.store.compacted_revision == 0
     set_disk(cluster, first, 80 * MIB)

@@ -42,7 +42,7 @@ def write(cluster, node, count, writers=4):
 
     def is_done():
         for one in cluster.nodes():
-            own = one.pump.node_id
+            own = one.raft.node_id
             peaks[own] = max(peaks[own], one.log.file_bytes)
         return len(outcomes) == count
 
@@ -94,7 +94,7 @@ def test_a_slow_follower_keeps_its_bound_and_catches_up():
     slow_down(follower, 20)
     peaks = write(cluster, leader, 200)
     # One append of a leader that is ahead holds up to 1 MiB.
-    assert peaks[follower.pump.node_id] < bound(cluster) + (1 << 20) + OVERSHOOT
+    assert peaks[follower.raft.node_id] < bound(cluster) + (1 << 20) + OVERSHOOT
     cluster.until(lambda: follower.store.revision == leader.store.revision)
 
 
@@ -112,20 +112,20 @@ def test_a_leader_whose_flush_hangs_hands_over():
     leader = cluster.leader()
     for node in cluster.nodes():
         if node is not leader:
-            leader.report_received(node.pump.node_id, node.report())
+            leader.report_received(node.raft.node_id, node.report())
     slow_down(leader, NEVER)
     for _ in range(200):
         leader.write(Put(b"k", VALUE)).addErrback(lambda _: None)
     cluster.run(1.0)
     assert "writes are slowed down" in leader.pump.gate.why_slow
-    cluster.until(lambda: not leader.pump.leading)
+    cluster.until(lambda: not leader.raft.leading)
     cluster.put(cluster.leader(), b"k", b"v")
 
 
 def test_a_log_full_of_uncommitted_entries_takes_those_of_a_new_leader():
     cluster = begin(3)
     former = cluster.leader()
-    cluster.isolate(former.pump.node_id)
+    cluster.isolate(former.raft.node_id)
     for _ in range(70):  # two batches, so none stays queued for the new leader
         former.write(Put(b"k", VALUE)).addErrback(lambda _: None)
     cluster.run(5.0)
@@ -155,7 +155,7 @@ def test_entries_kept_for_a_member_that_catches_up_delay_no_write():
 def test_nothing_waits_for_a_flush_that_cannot_start(monkeypatch):
     cluster = begin(1)
     node = cluster.leader()
-    monkeypatch.setattr(type(node.pump.disk), "has_reserve", lambda *_: False)
+    monkeypatch.setattr(type(node.disk), "has_reserve", lambda *_: False)
     assert write(cluster, node, 100)[1] > bound(cluster)
     monkeypatch.undo()
     cluster.until(lambda: node.log.file_bytes < bound(cluster) // 2)

@@ -122,7 +122,7 @@ def test_deletions_wait_until_long_keys_are_reclaimed(shape, waits):
     node = cluster.leader()
     for group in 1, 2:
         fill(cluster, group, shape)
-    cluster.machines[1].disk.space = 2 * node.pump.settings.segment_bytes
+    cluster.machines[1].disk.space = 2 * node.settings.segment_bytes
     node.store.engine.is_reclaiming = True
     cluster.run(0.6)
     cluster.result(node.write(EndLease(1)))

@@ -15,7 +15,7 @@ from tests.node.cluster import Cluster
 
 def fill_disk(cluster, node):
     # Less than the log keeps in reserve, and more than a flush needs.
-    cluster.machines[1].disk.space = node.pump.settings.segment_bytes * 2
+    cluster.machines[1].disk.space = node.settings.segment_bytes * 2
     cluster.run(1)
     assert node.is_full()
 

@@ -27,11 +27,11 @@ MIB = 1 << 20
 def leave(cluster, space, *nodes):
     """Set the free space, and let all members hear of it."""
     for node in nodes:
-        cluster.machines[node.pump.node_id].disk.space = space
+        cluster.machines[node.raft.node_id].disk.space = space
     cluster.run(0.1)
     for sender in cluster.nodes():
         for node in set(cluster.nodes()) - {sender}:
-            node.report_received(sender.pump.node_id, sender.report())
+            node.report_received(sender.raft.node_id, sender.report())
     cluster.run(0.1)
 
 
@@ -113,7 +113,7 @@ def test_a_stalled_leader_leads_and_says_why_nothing_is_written():
     cluster.run(0.1)
     with pytest.raises(Unavailable, match="writes are slowed down"):
         cluster.put(leader, b"k", b"w")
-    assert leader.pump.leading
+    assert leader.raft.leading
     leader.store.engine.backlog = 0
     assert cluster.read(leader, b"k") == b"v"
     cluster.put(leader, b"k", b"x")
@@ -146,7 +146,7 @@ def test_a_stalled_follower_gathers_nothing_and_catches_up():
 def test_a_member_without_room_is_rarely_offered_a_snapshot():
     cluster = Cluster(3, snapshot_count=20, catch_up_entries=2)
     leader, behind, _ = roles(cluster)
-    cluster.isolate(behind.pump.node_id)
+    cluster.isolate(behind.raft.node_id)
     for _ in range(60):
         cluster.put(leader, b"k", b"v")
     leave(cluster, MIB, behind)

@@ -62,7 +62,7 @@ def test_released_clients_can_free_space_during_an_alarm():
 
 def test_an_outage_fails_readiness_and_not_liveness():
     cluster, _, node, _ = settled()
-    cluster.isolate(node.pump.node_id)
+    cluster.isolate(node.raft.node_id)
     cluster.run(4)
     served = monitored(cluster, node)
     for target, status in {

@@ -23,11 +23,12 @@ Rules:
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final, Protocol
 
 from attrs import define, field
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -37,10 +38,11 @@ from kvdb.database import (
     LeaderResponse,
     OutcomeUnknown,
     Stopping,
+    Unavailable,
 )
-from kvdb.health import Ability
-from kvdb.node.explanations import timeout_error
-from kvdb.node.pump import Pump, PumpObserver
+from kvdb.health import Ability, Health
+from kvdb.node.raft_state import RaftObserver, RaftState
+from kvdb.node.settings import NodeSettings
 from kvdb.raft.messages import NO_NODE, Message, MessageType
 from kvdb.store.releases import LEADER_CALLS_VERSION
 
@@ -105,16 +107,23 @@ class _Call:
 
 
 @define(slots=True, eq=False)
-class LeaderCalls(PumpObserver):
+class LeaderCalls(RaftObserver):
     """
     Sends this member's calls to its leader, and serves those of its followers.
 
+    @param session: a random number that identifies this run of this member's process.
+    @param timeout_error: returns the error for a request whose time runs out now.
     @ivar serve: computes the response to a call.  Until the layers that serve clients
         have set it, all calls are declined.
     @ivar promote: takes the place of `serve` for calls of the kind `PROMOTION`.
     """
 
-    _pump: Pump
+    _clock: IReactorTime
+    _settings: NodeSettings
+    _raft: RaftState
+    _health: Health
+    _session: int
+    _timeout_error: Callable[[], Unavailable]
     _network: CallNetwork
     serve: CallHandler = lambda _: succeed(b"")
     promote: CallHandler = lambda _: succeed(b"")
@@ -126,17 +135,18 @@ class LeaderCalls(PumpObserver):
     _is_sending: bool = False
 
     def __attrs_post_init__(self) -> None:
-        self._last_id = self._pump.session >> 1  # leaves room to count in 64 bits
+        self._last_id = self._session >> 1  # leaves room to count in 64 bits
 
     def is_available(self) -> bool:
         """
         Whether this member accepts writes, and follows a leader that serves calls or
         waits for the election of a leader.
         """
-        pump = self._pump
-        if pump.leading or not (pump.running and pump.health.allows(Ability.WRITE)):
+        if self._raft.leading or not (
+            self._raft.running and self._health.allows(Ability.WRITE)
+        ):
             return False
-        return pump.leader == NO_NODE or self._serves_calls(pump.leader)
+        return self._raft.leader == NO_NODE or self._serves_calls(self._raft.leader)
 
     def _serves_calls(self, node: int) -> bool:
         # An earlier release would close the connection at a message of unknown type.
@@ -144,13 +154,12 @@ class LeaderCalls(PumpObserver):
 
     def call(self, request: bytes, kind: int = RENEWAL) -> Deferred[LeaderResponse]:
         """Have the leader serve `request`; see `Database.call_leader`."""
-        pump = self._pump
         done: Deferred[LeaderResponse] = Deferred()
-        if not pump.running:
+        if not self._raft.running:
             done.errback(Stopping())
             return done
         self._last_id += 1
-        deadline = pump.clock.seconds() + pump.proposals.timeout
+        deadline = self._clock.seconds() + self._settings.request_timeout
         self._unsent[self._last_id] = _Call(request, deadline, done, kind)
         self._send()
         return done
@@ -168,18 +177,18 @@ class LeaderCalls(PumpObserver):
 
     def _send_next(self) -> bool:
         """Pass the first waiting call on; return False if it has to wait longer."""
-        pump, leader = self._pump, self._pump.leader
+        leader = self._raft.leader
         if leader == NO_NODE or self._sent_bytes >= MAX_CALL_BYTES:
             return False
-        if not (pump.leading or self._serves_calls(leader)):
+        if not (self._raft.leading or self._serves_calls(leader)):
             _, call = self._unsent.popitem(last=False)
             call.done.callback(LeaderResponse(b"", was_repeated=call.attempts > 0))
             return True
-        if not (pump.leading or leader in self._network.connected()):
+        if not (self._raft.leading or leader in self._network.connected()):
             return False
         number, call = self._unsent.popitem(last=False)
         call.attempts += 1
-        call.sent_to, call.sent_at = leader, pump.clock.seconds()
+        call.sent_to, call.sent_at = leader, self._clock.seconds()
         self._sent[number] = call
         self._sent_bytes += call.size
         self._deliver(MessageType.CALL, leader, number, call.request, call.kind)
@@ -188,7 +197,7 @@ class LeaderCalls(PumpObserver):
     def _deliver(
         self, type_: MessageType, to: int, number: int, body: bytes, kind: int = 0
     ) -> None:
-        own_id = self._pump.node_id
+        own_id = self._raft.node_id
         message = Message(
             type_, to=to, from_=own_id, log_term=kind, index=number, context=body
         )
@@ -199,7 +208,7 @@ class LeaderCalls(PumpObserver):
 
     def received(self, message: Message) -> None:
         """Handle a message of one of the `CALL_TYPES`."""
-        if not self._pump.running:
+        if not self._raft.running:
             return
         sender, number = message.from_, message.index
         if message.type is MessageType.CALL:
@@ -231,30 +240,29 @@ class LeaderCalls(PumpObserver):
         if isinstance(response, Failure):
             # An empty response would claim that nothing was done.
             log.failure("a call of member {node} failed", response, node=sender)
-        elif self._pump.running:
+        elif self._raft.running:
             self._deliver(MessageType.CALL_RESP, sender, number, response)
 
     def ticked(self) -> None:
-        pump = self._pump
         if not (self._sent or self._unsent):
             return
-        now = pump.clock.seconds()
-        self._take_back(now - pump.proposals.timeout / 2)
-        self._fail(now, timeout_error(pump.leader, pump.store, pump.writer, pump.gate))
+        now = self._clock.seconds()
+        self._take_back(now - self._settings.request_timeout / 2)
+        self._fail(now, self._timeout_error())
         self._send()
 
     def leader_changed(self) -> None:
         # Not at once: this member may serve the calls itself, and the pump is in the
         # middle of processing the core's output.
         if self._sent or self._unsent:
-            self._pump.clock.callLater(0, self.ticked)
+            self._clock.callLater(0, self.ticked)
 
     def _take_back(self, overdue: float) -> None:
         """
         Queue again the calls that were sent to a former leader, or that were sent
         before the time `overdue` and may be lost.
         """
-        leader = self._pump.leader
+        leader = self._raft.leader
         if leader == NO_NODE:
             return  # the former leader may still respond
         for number, call in reversed(list(self._sent.items())):
