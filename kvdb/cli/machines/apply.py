@@ -5,14 +5,15 @@ from __future__ import annotations
 import os
 import sys
 import time
+from collections.abc import Mapping
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
-from attrs import asdict, astuple
+from attrs import asdict, astuple, frozen
 
 from kvdb.cli.runtime.console import DONE, FAILED, table
 from kvdb.cli.runtime.moments import Moment, MomentType
@@ -32,7 +33,7 @@ from kvdb.deploy.administrator import (
     administrator_path,
     open_administrator,
 )
-from kvdb.deploy.apply.connection import Connection
+from kvdb.deploy.apply.connection import Connection, Remote
 from kvdb.deploy.apply.plan import Choices, Contents, Plan
 from kvdb.deploy.apply.recovery import Recovery
 from kvdb.deploy.apply.refounding import Refounding
@@ -47,6 +48,82 @@ from kvdb.deploy.probe import NoAnswer, Probe
 
 _USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
 """Where the administrator's directory is looked for, if no profile is named."""
+
+
+@frozen(kw_only=True)
+class _Options:
+    """
+    The options of `apply`, which their help describes.
+
+    @raise click.UsageError: some of them contradict each other.
+    """
+
+    dry_run: bool
+    yes: bool
+    source: str | None
+    no_upgrade: bool
+    rebuild: bool
+    allow_outage: bool
+    restart: bool
+    wait: float
+    clients_updated: bool
+    replace: bool
+    keep_data: bool
+    overwrite: bool
+    start_empty: bool
+    backup: str | None
+    moment: Moment | None
+    revision: int | None
+    without_accounts: bool
+    recover: bool
+    lost: tuple[str, ...]
+    skip_damaged: bool
+    write_only: bool
+    as_json: bool
+
+    def __attrs_post_init__(self) -> None:
+        if self.replace and self.keep_data:
+            raise click.UsageError("--replace and --keep-data exclude each other")
+        if self.no_upgrade and self.source is not None:
+            raise click.UsageError("--no-upgrade and --source exclude each other")
+        if self.write_only and self.rebuild:
+            raise click.UsageError("--write-only and --rebuild exclude each other")
+        if self.write_only and (self.dry_run or self.source is not None):
+            raise click.UsageError("--write-only excludes --dry-run and --source")
+        if self.backup is None and (self.moment or self.revision):
+            raise click.UsageError("--time and --revision need --restore")
+        if self.without_accounts and self.backup is None and not self.recover:
+            raise click.UsageError("--without-accounts needs --restore or --recover")
+        if self.moment is not None and self.revision is not None:
+            raise click.UsageError("--revision and --time exclude each other")
+        if not self.recover and (self.lost or self.skip_damaged):
+            raise click.UsageError("--lost and --skip-damaged need --recover")
+        modes = (
+            self.backup is not None,
+            self.recover,
+            self.write_only or self.replace or self.keep_data or self.start_empty,
+        )
+        if sum(modes) > 1:
+            raise click.UsageError(
+                "--restore and --recover exclude each other, and also --write-only,"
+                " --replace, --keep-data and --start-empty"
+            )
+
+    def choices(self, admin: Administrator) -> Choices:
+        """Return the options that hold for the machines in every mode."""
+        return Choices(
+            source=_source(admin, self.source),
+            is_source_named=bool(self.source),
+            no_upgrade=self.no_upgrade,
+            rebuild=self.rebuild,
+            wait=self.wait,
+            replace=self.replace,
+            keep_data=self.keep_data,
+            restart=self.restart,
+            clients_updated=self.clients_updated,
+            overwrite=self.overwrite,
+            start_empty=self.start_empty,
+        )
 
 
 @click.command("apply")
@@ -149,30 +226,7 @@ _USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
 )
 @json_option
 @offline_command
-def apply(
-    dry_run: bool,
-    yes: bool,
-    source: str | None,
-    allow_outage: bool,
-    restart: bool,
-    wait: float,
-    clients_updated: bool,
-    replace: bool,
-    keep_data: bool,
-    write_only: bool,
-    as_json: bool,
-    overwrite: bool = False,
-    start_empty: bool = False,
-    no_upgrade: bool = False,
-    rebuild: bool = False,
-    backup: str | None = None,
-    moment: Moment | None = None,
-    revision: int | None = None,
-    without_accounts: bool = False,
-    recover: bool = False,
-    lost: tuple[str, ...] = (),
-    skip_damaged: bool = False,
-) -> int:
+def apply(**given: Any) -> int:
     """
     Make the machines match the administrator's directory, over ssh.
 
@@ -184,107 +238,109 @@ def apply(
     and upgrades only if --source is given.  For an encrypted backup, set
     KVDB_BACKUP_IDENTITY_FILE to the file with its key.
     """
-    if replace and keep_data:
-        raise click.UsageError("--replace and --keep-data exclude each other")
-    if no_upgrade and source is not None:
-        raise click.UsageError("--no-upgrade and --source exclude each other")
-    if write_only and rebuild:
-        raise click.UsageError("--write-only and --rebuild exclude each other")
-    if write_only and (dry_run or source is not None):
-        raise click.UsageError("--write-only excludes --dry-run and --source")
-    if backup is None and (moment or revision):
-        raise click.UsageError("--time and --revision need --restore")
-    if without_accounts and backup is None and not recover:
-        raise click.UsageError("--without-accounts needs --restore or --recover")
-    if moment is not None and revision is not None:
-        raise click.UsageError("--revision and --time exclude each other")
-    if not recover and (lost or skip_damaged):
-        raise click.UsageError("--lost and --skip-damaged need --recover")
-    modes = (
-        backup is not None,
-        recover,
-        write_only or replace or keep_data or start_empty,
-    )
-    if sum(modes) > 1:
-        raise click.UsageError(
-            "--restore and --recover exclude each other, and also --write-only,"
-            " --replace, --keep-data and --start-empty"
-        )
+    options = _Options(**given)
     with ExitStack() as stack:
         admin = stack.enter_context(open_administrator(_find(), datetime.now(UTC)))
-        if write_only:
-            admin.refresh()
-            for text in (*admin.notes, "wrote the directories of the machines"):
-                note(text)
-            return DONE
-        choices = Choices(
-            source=_source(admin, source),
-            is_source_named=bool(source),
-            no_upgrade=no_upgrade,
-            rebuild=rebuild,
-            wait=wait,
-            replace=replace,
-            keep_data=keep_data,
-            restart=restart,
-            clients_updated=clients_updated,
-            overwrite=overwrite,
-            start_empty=start_empty,
-        )
+        if options.write_only:
+            return _write_directories(admin)
         password = SudoPassword()
         remotes = {
             one.host: stack.enter_context(closing(Connection(one.host, password, note)))
             for one in admin.record.machines
         }
-        rollout: Rollout | Refounding
-        if backup is not None:
-            chosen = Backup(
-                place=backup,
-                revision=revision,
-                time_ms=None if moment is None else moment.past_ms(time.time()),
-                given_time=moment,
-                without_accounts=without_accounts,
-                environment=os.environ,
-            )
-            rollout = Restore(admin, remotes, choices, note, chosen)
-        elif recover:
-            hosts = [parse_host(one) for text in lost for one in text.split(",")]
-            serves = partial(_serves, admin)
-            rollout = Recovery(
-                admin,
-                remotes,
-                choices,
-                note,
-                hosts,
-                serves,
-                skip_damaged,
-                without_accounts,
-            )
-        else:
-            rollout = Rollout(admin, remotes, choices, note)
-        note(f"checking {', '.join(remotes)}")
-        try:
-            plan = rollout.plan()
-        except DeployError as error:
-            raise DeployError(f"nothing was changed: {error}") from None
-        data = {}
-        if isinstance(rollout, Restore):
-            try:
-                data = rollout.compare(not dry_run and (yes or _has_terminal()))
-            except DeployError as error:
-                note(f"no member was changed: {error}")
-                return FAILED
-        has_changes = _show(rollout, plan, data)
-        if dry_run:
-            return DONE
-        if has_changes and not yes and not confirm("Apply these changes?", "--yes"):
-            if isinstance(rollout, Restore):
-                rollout.discard()
-            return FAILED
-        if plan.outage and not allow_outage:
-            if not confirm("Interrupt the service?", "--allow-outage"):
-                return FAILED
-            allow_outage = True
-        return _execute(rollout, allow_outage)
+        if options.backup is not None:
+            return _restore(admin, remotes, options, options.backup)
+        if options.recover:
+            return _recover(admin, remotes, options)
+        return _roll_out(admin, remotes, options)
+
+
+def _write_directories(admin: Administrator) -> int:
+    admin.refresh()
+    for text in (*admin.notes, "wrote the directories of the machines"):
+        note(text)
+    return DONE
+
+
+def _roll_out(
+    admin: Administrator, remotes: Mapping[str, Remote], options: _Options
+) -> int:
+    rollout = Rollout(admin, remotes, options.choices(admin), note)
+    return _offer(rollout, _plan(rollout, remotes), options)
+
+
+def _restore(
+    admin: Administrator, remotes: Mapping[str, Remote], options: _Options, place: str
+) -> int:
+    moment = options.moment
+    backup = Backup(
+        place=place,
+        revision=options.revision,
+        time_ms=None if moment is None else moment.past_ms(time.time()),
+        given_time=moment,
+        without_accounts=options.without_accounts,
+        environment=os.environ,
+    )
+    restore = Restore(admin, remotes, options.choices(admin), note, backup)
+    plan = _plan(restore, remotes)
+    may_agree = not options.dry_run and (options.yes or _has_terminal())
+    try:
+        data = restore.compare(may_prepare=may_agree)
+    except DeployError as error:
+        note(f"no member was changed: {error}")
+        return FAILED
+    status = _offer(restore, plan, options, data)
+    restore.discard()  # what was prepared, if the operator has declined
+    return status
+
+
+def _recover(
+    admin: Administrator, remotes: Mapping[str, Remote], options: _Options
+) -> int:
+    recovery = Recovery(
+        admin,
+        remotes,
+        options.choices(admin),
+        note,
+        [parse_host(one) for text in options.lost for one in text.split(",")],
+        partial(_serves, admin),
+        options.skip_damaged,
+        options.without_accounts,
+    )
+    status = _offer(recovery, _plan(recovery, remotes), options)
+    if status == DONE and not options.dry_run and (lost := recovery.lost_endpoints()):
+        note(
+            f"take {', '.join(lost)} from all clients and load balancers now: lost"
+            " machines that return can serve the old cluster, and lose the writes that"
+            " they acknowledge"
+        )
+    return status
+
+
+def _plan(run: Rollout | Refounding, remotes: Mapping[str, Remote]) -> Plan:
+    note(f"checking {', '.join(remotes)}")
+    try:
+        return run.plan()
+    except DeployError as error:
+        raise DeployError(f"nothing was changed: {error}") from None
+
+
+def _offer(
+    run: Rollout | Refounding,
+    plan: Plan,
+    options: _Options,
+    data: Mapping[str, Contents] | None = None,
+) -> int:
+    """Show `plan` and a restore's `data`, and execute `run` if the operator agrees."""
+    has_changes = _show(run, plan, data or {})
+    if options.dry_run:
+        return DONE
+    if has_changes and not (options.yes or confirm("Apply these changes?", "--yes")):
+        return FAILED
+    must_ask = plan.outage and not options.allow_outage
+    if must_ask and not confirm("Interrupt the service?", "--allow-outage"):
+        return FAILED
+    return _execute(run, options.allow_outage or bool(plan.outage))
 
 
 def _find() -> Path:
@@ -351,7 +407,9 @@ def confirm(question: str, flag: str) -> bool:
     return click.confirm(question, err=True)
 
 
-def _show(rollout: Rollout | Refounding, plan: Plan, data: dict[str, Contents]) -> bool:
+def _show(
+    rollout: Rollout | Refounding, plan: Plan, data: Mapping[str, Contents]
+) -> bool:
     """Print the plan and a restore's `data`, and return whether anything changes."""
     targets = rollout.targets
     for text in plan.notes:
@@ -400,10 +458,4 @@ def _execute(rollout: Rollout | Refounding, allow_outage: bool) -> int:
         note(remaining)
     else:
         line("All machines are up to date, and their members are healthy.")
-    if isinstance(rollout, Recovery) and (lost := rollout.lost_endpoints()):
-        note(
-            f"take {', '.join(lost)} from all clients and load balancers now: lost"
-            " machines that return can serve the old cluster, and lose the writes that"
-            " they acknowledge"
-        )
     return DONE
