@@ -14,7 +14,7 @@ client's wheel contains them too.
     fingerprint      tells two clusters apart, even if they have the same id
     host_endpoint    connects to a host by name or address
     immediate_write  sends short messages without waiting for the reactor
-    lanes            shares the reactor's time among kinds of work
+    lanes            the ways in which long work pauses, to share the reactor
     manual           how messages refer to a page of the manual
     option_names     renames the options in messages, for `kvdb etcd`
     portable         calls that only Linux has, with fallbacks for other systems

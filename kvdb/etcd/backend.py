@@ -14,14 +14,14 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvdb.access.rights import ANY_ROLE, Need, reads
 from kvdb.common.key_range import KeyRange, one_key
+from kvdb.common.lanes import Turns
 from kvdb.database import Database
 from kvdb.etcd import errors
 from kvdb.etcd.calls import Caller, Pending
 from kvdb.etcd.messages import ResponseHeader
 from kvdb.etcd.permissions import Permissions, denial_for
 from kvdb.etcd.wire import first_field
-from kvdb.http.tasks import start
-from kvdb.http.turns import Steps, Turns
+from kvdb.http.tasks import Steps, start
 from kvdb.queries.deletion import Deletions
 from kvdb.queries.range_query import SortMemory
 from kvdb.rights.lease_rights import may_use

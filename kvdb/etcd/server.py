@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.access.guard import Guard
+from kvdb.common.lanes import Turns
 from kvdb.database import Database
 from kvdb.etcd.backend import (
     DEFAULT_MAX_KEY_BYTES,
@@ -27,7 +28,6 @@ from kvdb.etcd.services.range_stream import RangeStream
 from kvdb.etcd.services.watch import Watches
 from kvdb.etcd.transactions.txn import Txn
 from kvdb.etcd.version import VERSION
-from kvdb.http.turns import Turns
 from kvdb.queries.deletion import Deletions
 from kvdb.queries.forwarded_renewals import RenewalForwarder
 from kvdb.queries.range_query import SortMemory

@@ -131,6 +131,7 @@ MODULES: Final = {
     "kvdb.etcd.watch": "kvdb.etcd.services.watch",
     "kvdb.host_endpoint": "kvdb.common.host_endpoint",
     "kvdb.immediate_write": "kvdb.common.immediate_write",
+    "kvdb.http.turns": "kvdb.common.lanes",
     "kvdb.interfaces": "kvdb.database",
     "kvdb.json_fields": "kvdb.common.json_fields",
     "kvdb.key_range": "kvdb.common.key_range",
@@ -366,6 +367,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "kvdb.bolt.pages": {
         "free_list_page": "kvdb.former_adapters.bolt_pages:free_list_page"
     },
+    "kvdb.http.turns": {"Steps": "kvdb.http.tasks:Steps", "T": "kvdb.http.tasks:T"},
     "kvdb.node.replica": {
         "Replica": "kvdb.node.storage.log_and_store:LogAndStore",
         "open_replica": "kvdb.node.storage.log_and_store:open_log_and_store",

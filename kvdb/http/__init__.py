@@ -15,5 +15,4 @@ Begin with `site`, and then read `connection`.  The routes are in `kvdb.rest`.
     bounded_request, body_limit  bound the body of one request
     body_quota                   bounds the bodies of all requests together
     unsent, response_room        bound the responses that wait for slow clients
-    turns                        the lanes in which clients are served
 """

@@ -19,9 +19,9 @@ from typing import Any, Final
 from attrs import define, evolve
 from twisted.internet.defer import Deferred, inlineCallbacks
 
+from kvdb.common.lanes import Turns
 from kvdb.former_names import keep_former_names
 from kvdb.http.responses import VARY, Response
-from kvdb.http.turns import Turns
 
 MIN_BYTES: Final = 2048
 """The shortest response body that is compressed; shorter ones fit into two packets."""

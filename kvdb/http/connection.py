@@ -28,7 +28,7 @@ Rules:
   `bufferSize`) and one response.
 * In one turn of the reactor a connection gets at most `TURN_BYTES` and one response, or
   `TURN_SECONDS` of twisted.web's time and one request.  Then it waits for its next turn
-  (`kvdb.http.turns`).
+  (`kvdb.common.lanes`).
 * A request waits while its lane has no time, unless the fast path serves it for one
   key.
 * A long body is read once it is admitted (`kvdb.http.body_quota`); the time until then
@@ -51,11 +51,10 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web import http
 
-from kvdb.common.lanes import Lane
+from kvdb.common.lanes import TURN_SECONDS, Lane, Turns
 from kvdb.former_names import keep_former_names
 from kvdb.http.body_quota import SHORT_BODY_BYTES, BodyQuota
 from kvdb.http.responses import Problem, plain_response
-from kvdb.http.turns import TURN_SECONDS, Turns
 from kvdb.http.unsent import UnsentQuota
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit, LimitHits

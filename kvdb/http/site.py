@@ -31,7 +31,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.web import server
 
-from kvdb.common.lanes import Lane
+from kvdb.common.lanes import Lane, Turns
 from kvdb.http.body_quota import MAX_BODIES_BYTES, BodyQuota
 from kvdb.http.connection import (
     HTTP2,
@@ -42,7 +42,6 @@ from kvdb.http.connection import (
 )
 from kvdb.http.connection_pool import ConnectionPool
 from kvdb.http.responses import Problem, plain_response
-from kvdb.http.turns import Turns
 from kvdb.http.unsent import MAX_UNSENT_BYTES, UnsentQuota
 from kvdb.telemetry.histogram import Histogram
 from kvdb.telemetry.limits import Limit, LimitHits

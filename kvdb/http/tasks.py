@@ -15,17 +15,19 @@ One generator calls another with `yield from`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from functools import update_wrapper
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any, Generic, ParamSpec, TypeAlias, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from kvdb.http.turns import Steps
-
 P = ParamSpec("P")
 T = TypeVar("T")
+
+Steps: TypeAlias = Generator[Any, Any, T]
+"""The return type of a generator whose result is a `T`, and which runs under
+`inlineCallbacks` or as a `Task`."""
 
 _Outcome = tuple[Any, BaseException | None]
 

@@ -20,7 +20,7 @@ from attrs import Factory, define, field
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
-from kvdb.common.lanes import Lane
+from kvdb.common.lanes import Turns
 from kvdb.http2.stream import StreamService
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.rate_limited_log import RateLimitedLog
@@ -58,35 +58,6 @@ class Connection(Protocol):
 
 
 C = TypeVar("C", bound=Connection)
-
-
-class Turns(Protocol):
-    """
-    Shares the reactor's time between connections, by giving each iteration ("turn") of
-    its event loop a time budget; `kvdb.http.turns` implements it.
-
-    @ivar streams: the lane in which HTTP/2 connections are served.
-    """
-
-    streams: Lane
-
-    def is_over(self) -> bool:
-        """
-        Whether the current iteration of the reactor's event loop has used up its time
-        budget, so that further work should be postponed.
-        """
-
-    def wait(self, connection: Connection) -> None:
-        """
-        Queue `connection`, so that its `next_turn` method is called in a later
-        iteration of the reactor's event loop.
-        """
-
-    def forget(self, connection: Connection) -> None:
-        """
-        Remove a lost connection from the queue of those whose work was postponed to a
-        later iteration of the reactor's event loop.
-        """
 
 
 class Sender(Protocol):

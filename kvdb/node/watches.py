@@ -45,7 +45,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, TypeVar
 
 from attrs import define, field
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
 from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.common.lanes import Lane, time_limit
@@ -420,11 +420,10 @@ class Watches:
     _reading: WatchIndex = field(factory=WatchIndex)
     _cursor: int = 0
     _goal: int = 0
-    _call: IDelayedCall | None = None
     _progress_due: dict[StoreWatch, float] = field(factory=dict)
     _ending_in_outage: dict[StoreWatch, None] = field(factory=dict)
     _leaderless_since: float | None = None
-    _lane: Lane = field(init=False)  # for reading history, which may be on the disk
+    _lane: Lane = field(init=False)  # for history and for large revisions
     large_revisions: LargeRevisions = field(init=False)
     # The watches that are getting a large revision, and are not paused
     _sending: OrderedDict[StoreWatch, None] = field(init=False, factory=OrderedDict)
@@ -798,9 +797,7 @@ class Watches:
         Cancel the scheduled reading of past changes for the watches that have not
         reached the current revision yet, and the searches of large revisions.
         """
-        if self._call is not None:
-            self._call.cancel()
-            self._call = None
+        self._lane.forget(self)
         self._end_live_search()
         self._end_past_search()
 
@@ -908,12 +905,10 @@ class Watches:
     # History.
 
     def _wake(self) -> None:
-        if self._call is None:
-            self._call = self.clock.callLater(0, self._next_turn)
+        self._lane.wait(self)
 
-    def _next_turn(self) -> None:
+    def next_turn(self) -> None:
         """Continue all work that takes several reactor turns."""
-        self._call = None
         if self._live_search is not None:
             self._continue_live_search(self._live_search)
         self.applied()  # a snapshot or a search may have left changes undelivered
@@ -990,12 +985,12 @@ class Watches:
             self._end_past_search()
             return search.large.revision
         turn = Turn()
-        count = 0
+        count, is_over = 0, time_limit(self.clock)  # the history may be on the disk
         past = self.store.event_parts(self._cursor, just_applied=True)
         for revision, events, _, parts in past:
             if count >= SLICE_EVENTS or not self._reading.watches:
                 return revision - 1
-            if count and self._lane.is_over():
+            if count and is_over():
                 return revision - 1
             if parts > 1:
                 self._past_search = self._begin_search(revision, parts)

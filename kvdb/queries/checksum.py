@@ -11,7 +11,8 @@ from google_crc32c import extend as extend_crc32c
 from twisted.internet.defer import inlineCallbacks
 
 from kvdb.common.key_range import ALL_KEYS
-from kvdb.http.turns import Steps, Turns
+from kvdb.common.lanes import Turns
+from kvdb.http.tasks import Steps
 from kvdb.queries.range_query import CHECKED_AFTER
 from kvdb.store.ranges.range_view import RangeView
 

@@ -27,6 +27,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.common.key_range import KeyRange
+from kvdb.common.lanes import Turns
 from kvdb.database import (
     Database,
     DatabaseError,
@@ -36,7 +37,7 @@ from kvdb.database import (
     Stopping,
     Unavailable,
 )
-from kvdb.http.turns import Steps, Turns
+from kvdb.http.tasks import Steps
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.deletion_parts import Part, PartSize
 from kvdb.store.commands import EndLease, Outcome, OutcomeStatus, Reason

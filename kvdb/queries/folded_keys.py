@@ -18,7 +18,8 @@ from attrs import frozen
 from twisted.internet.defer import inlineCallbacks
 
 from kvdb.common.key_range import KeyRange, with_prefix
-from kvdb.http.turns import Steps, Turns
+from kvdb.common.lanes import Turns
+from kvdb.http.tasks import Steps
 from kvdb.queries.range_query import count_keys
 from kvdb.store.ranges.range_view import RangeView
 

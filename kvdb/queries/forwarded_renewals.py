@@ -34,8 +34,9 @@ from twisted.python.failure import Failure
 
 from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rules import UNRESTRICTED, Principal
+from kvdb.common.lanes import Turns
 from kvdb.database import Database, LeaderResponse, OutcomeUnknown, Unavailable
-from kvdb.http.turns import Steps, Turns
+from kvdb.http.tasks import Steps
 from kvdb.queries import renewals
 from kvdb.queries.renewal_codec import (
     MAX_CREDENTIAL_BYTES,

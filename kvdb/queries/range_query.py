@@ -12,8 +12,8 @@ Rules:
 * A query sees one revision.
 * It reads no further than its result needs.  The index of keys counts the rest of the
   range (`kvdb.store.ranges.key_index`).
-* A turn of the reactor reads for about a millisecond (`kvdb.http.turns`), whatever the
-  size of the range.
+* A turn of the reactor reads for about a millisecond (`kvdb.common.lanes`), whatever
+  the size of the range.
 * At most `MAX_KEPT_BYTES` are kept for one query.  A longer result in ascending or
   descending order of keys is read again from the same view as it is sent; one in
   another order may have up to `MAX_SORTED_BYTES`, if there is memory for it
@@ -36,8 +36,9 @@ from attrs import define, evolve, field, frozen
 from twisted.internet.defer import DeferredLock, DeferredSemaphore, inlineCallbacks
 
 from kvdb.common.key_range import KeyRange
+from kvdb.common.lanes import Turns
 from kvdb.database import Unavailable
-from kvdb.http.turns import Steps, Turns
+from kvdb.http.tasks import Steps
 from kvdb.queries.changed_view import ChangedView
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.ranges import range_part

@@ -9,8 +9,7 @@ from kvdb.health import Ability, Health
 from kvdb.http.checks import READS, asks_for_stale_data
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem
-from kvdb.http.tasks import Stepwise
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.rest.endpoints import LOCAL, Endpoint
 from kvdb.rest.refusals import denied, unauthorized
 from kvdb.rights.accounts import require_accounts

@@ -15,6 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvdb.activity.activity import Activity
 from kvdb.common.fingerprint import HEADER, fingerprint_of
+from kvdb.common.lanes import Turns
 from kvdb.common.option_names import OptionNames
 from kvdb.dashboard.resource import Dashboard
 from kvdb.database import Change, Completion, Database
@@ -26,7 +27,7 @@ from kvdb.http import body_quota, unsent
 from kvdb.http.checks import asks_for_stale_data
 from kvdb.http.request import ApiRequest
 from kvdb.http.site import MAX_CONNECTIONS, SERVER_IDLE_SECONDS
-from kvdb.http.turns import Steps, Turns
+from kvdb.http.tasks import Steps
 from kvdb.http.web_pages import Hosts, Origins
 from kvdb.http2.server import MAX_HELD_REQUEST_BYTES
 from kvdb.queries import range_query

@@ -39,8 +39,7 @@ from kvdb.http.compression import MIN_BYTES, Compression
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, error_response
 from kvdb.http.streaming import StreamingResponse
-from kvdb.http.tasks import Stepwise, start
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps, Stepwise, start
 from kvdb.rest import actions
 from kvdb.rest.authorization import (
     check_access,

@@ -34,8 +34,7 @@ from kvdb.http.checks import (
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
 from kvdb.http.streaming import StreamingResponse
-from kvdb.http.tasks import Stepwise
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.rest.context import Context
 from kvdb.rest.handlers import (
     backup,

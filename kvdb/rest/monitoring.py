@@ -16,6 +16,7 @@ from klein import Klein
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import IReactorTime
 
+from kvdb.common.lanes import Turns
 from kvdb.common.option_names import OptionNames
 from kvdb.database import Database
 from kvdb.http.body_limit import BodyLimit
@@ -24,7 +25,6 @@ from kvdb.http.checks import READS
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, response_to, send, uncached
 from kvdb.http.site import Site
-from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Origins
 from kvdb.rest.context import Exposition
 from kvdb.rest.handlers import probes

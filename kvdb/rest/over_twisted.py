@@ -21,8 +21,7 @@ from kvdb.http.heads import joined
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, send, uncached
 from kvdb.http.streaming import Sink, StreamingResponse
-from kvdb.http.tasks import start
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps, start
 from kvdb.rest import actions, routes
 from kvdb.rest.context import Context
 from kvdb.rest.dispatch import Dispatcher

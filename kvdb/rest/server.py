@@ -13,6 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 from kvdb.access.guard import Guard
 from kvdb.activity.activity import Activity
 from kvdb.activity.audit import AuditLog
+from kvdb.common.lanes import Turns
 from kvdb.database import Database
 from kvdb.etcd.actions import CallActions
 from kvdb.etcd.server import make_services
@@ -23,7 +24,6 @@ from kvdb.etcd.transports.rpc import GrpcService
 from kvdb.http.bounded_request import BoundedRequest
 from kvdb.http.responses import Problem
 from kvdb.http.site import Site
-from kvdb.http.turns import Turns
 from kvdb.http2.connection import HTTP2Connection
 from kvdb.http2.server import HTTP2Server
 from kvdb.http2.stream import StreamService

@@ -17,8 +17,9 @@ from twisted.internet.defer import inlineCallbacks
 
 from kvdb.access.rules import Principal
 from kvdb.common.key_range import range_at
+from kvdb.common.lanes import Turns
 from kvdb.database import Database
-from kvdb.http.turns import Steps, Turns
+from kvdb.http.tasks import Steps
 from kvdb.store.transaction import PutKey, Transaction
 
 

@@ -22,7 +22,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from kvdb.database import Database
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 
 
 def wait_and_check(

@@ -15,9 +15,9 @@ from kvdb.client.errors import ClientError, Unauthorized, Unavailable
 from kvdb.client.network.exchange import HTTPRequest
 from kvdb.client.tls import TLS
 from kvdb.common.key_range import with_prefix
+from kvdb.common.lanes import Turns
 from kvdb.etcd.transports.framing import frame
 from kvdb.etcd.transports.rpc import GrpcService
-from kvdb.http.turns import Turns
 from kvdb.http.web_pages import Origins
 from kvdb.rest.context import RestSettings
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight

@@ -9,11 +9,10 @@ from twisted.internet.task import deferLater
 
 from kvdb import database
 from kvdb.common.key_range import with_prefix
-from kvdb.common.lanes import Lane
+from kvdb.common.lanes import Lane, Turns
 from kvdb.etcd.backend import shown_id
 from kvdb.etcd.errors import Code
 from kvdb.etcd.messages import METHODS
-from kvdb.http.turns import Turns
 from kvdb.rest.endpoints import ENDPOINTS
 from kvdb.rest.routes import endpoint_of
 from kvdb.store.access.account_change import (

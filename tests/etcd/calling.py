@@ -8,6 +8,7 @@ from attrs import define, field
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from kvdb.common.lanes import Turns
 from kvdb.database import Database
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.calls import Caller, Services, call_unary
@@ -15,7 +16,6 @@ from kvdb.etcd.errors import EtcdError, error_of
 from kvdb.etcd.messages import METHODS
 from kvdb.etcd.permissions import Permissions
 from kvdb.etcd.transports.json_codec import json_of
-from kvdb.http.turns import Turns
 
 CALLER = Caller({})
 

@@ -9,11 +9,11 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from kvdb.access.guard import Guard
+from kvdb.common.lanes import Turns
 from kvdb.etcd.calls import Caller
 from kvdb.etcd.errors import EtcdError
 from kvdb.etcd.messages import METHODS, AuthenticateRequest
 from kvdb.etcd.server import make_services
-from kvdb.http.turns import Turns
 from tests.support.access_files import Beside
 from tests.support.local_database import Server
 

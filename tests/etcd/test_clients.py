@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
+from kvdb.common.lanes import Turns
 from kvdb.etcd.calls import Caller, Responses
 from kvdb.etcd.errors import key_not_found
 from kvdb.etcd.messages import (
@@ -24,7 +25,6 @@ from kvdb.etcd.messages import (
     SnapshotResponse,
 )
 from kvdb.etcd.transports.rpc import GrpcService
-from kvdb.http.turns import Turns
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
 from tests.support.grpc_methods import method

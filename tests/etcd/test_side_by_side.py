@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from kvdb.common.lanes import Turns
 from kvdb.etcd.calls import Caller, LongResponse, call_unary
 from kvdb.etcd.errors import EtcdError, duplicate_key, error_of
 from kvdb.etcd.messages import (
@@ -37,7 +38,6 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.server import make_services
 from kvdb.etcd.transactions.txn_plan import keys_set_by, plan_of
-from kvdb.http.turns import Turns
 from tests.etcd.real_etcd import real_etcd
 from tests.support.local_database import LocalDatabase
 

@@ -25,6 +25,7 @@ from kvdb.bolt.records import KEYS, META_BUCKET
 from kvdb.bolt.writer import BoltWriter, Bucket
 from kvdb.client.errors import Refused
 from kvdb.common.key_range import KeyRange
+from kvdb.common.lanes import Turns
 from kvdb.database import BackupStatus
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.messages import (
@@ -34,7 +35,6 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.permissions import Permissions
 from kvdb.etcd.services.maintenance import Maintenance
-from kvdb.http.turns import Turns
 from kvdb.store.commands import Compact, Delete, GrantLease, Put
 from kvdb.store.history import history_key
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction

@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 from twisted.internet.task import Clock
 
+from kvdb.common.lanes import TURN_SECONDS, Turns
 from kvdb.http.compression import (
     MAX_CONCURRENT_COMPRESSIONS,
     MIN_BYTES,
@@ -17,7 +18,6 @@ from kvdb.http.compression import (
     accepts_gzip,
 )
 from kvdb.http.responses import Response
-from kvdb.http.turns import TURN_SECONDS, Turns
 from tests.http.ticking import Ticking
 from tests.support.local_database import Server
 

@@ -14,6 +14,7 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.common.lanes import TURN_SECONDS, Turns
 from kvdb.http import unsent as unsent_module
 from kvdb.http.connection import MAX_PIPELINED_BYTES, TURN_BYTES
 from kvdb.http.site import (
@@ -22,7 +23,6 @@ from kvdb.http.site import (
     SERVER_IDLE_SECONDS,
     Site,
 )
-from kvdb.http.turns import TURN_SECONDS, Turns
 from kvdb.http.unsent import UnsentQuota
 from kvdb.rest import fast_path as lane_module
 from kvdb.rest.context import RestSettings

@@ -18,7 +18,7 @@ from hyperframe.frame import (
     SettingsFrame,
 )
 
-from kvdb.http.turns import TURN_SECONDS
+from kvdb.common.lanes import TURN_SECONDS
 from kvdb.http2 import connection, engine
 from kvdb.http2.connection import (
     ARRIVE_SECONDS,

@@ -13,6 +13,7 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
 from kvdb.common.key_range import with_prefix
+from kvdb.common.lanes import Turns
 from kvdb.database import CompactedRevision, Selection, Stopping
 from kvdb.etcd.messages import WatchCreateRequest, WatchRequest, WatchResponse
 from kvdb.etcd.services import watch as service
@@ -22,7 +23,6 @@ from kvdb.etcd.transports.rpc import GrpcService
 from kvdb.http.request import ApiRequest
 from kvdb.http.streaming import PIECE_BYTES
 from kvdb.http.tasks import start
-from kvdb.http.turns import Turns
 from kvdb.http2.stream import INTERNAL_ERROR
 from kvdb.node.large_revisions import IDLE_VIEW_SECONDS
 from kvdb.rest.handlers import watch as handler
@@ -346,7 +346,7 @@ def test_a_past_revision_is_read_from_a_slow_disk_in_short_turns(monkeypatch, co
 
     monkeypatch.setattr(engine, "get", get_slowly)
     watches = type(world.watches)
-    monkeypatch.setattr(watches, "_next_turn", timed(watches._next_turn))
+    monkeypatch.setattr(watches, "next_turn", timed(watches.next_turn))
     client.create(start_revision=world.revision - 1)
     world.run()
     found = [e.kv.value for one in client.responses() for e in one.events]

@@ -421,7 +421,7 @@ class WatchesTests(SynchronousTestCase):
     def longest_turn(self) -> float:
         """Deliver all changes, and return the seconds of the longest turn."""
         world, seconds = self.world, []
-        for work in [world.watches.applied, *[world.turn] * 100]:
+        for work in [world.watches.applied, *[world.turn] * 110]:
             began = world.now
             work()
             seconds.append(world.now - began)

@@ -10,8 +10,8 @@ from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.internet.task import Clock
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
+from kvdb.common.lanes import Turns
 from kvdb.database import DatabaseError, NoSpaceForHistory, OutcomeUnknown, Unavailable
-from kvdb.http.turns import Turns
 from kvdb.queries import deletion as deletion_module
 from kvdb.queries.deletion import Deletions, delete_range, end_lease
 from kvdb.store.commands import (

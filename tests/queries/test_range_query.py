@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
-from kvdb.http.turns import Turns
+from kvdb.common.lanes import Turns
 from kvdb.queries import range_query
 from kvdb.queries.deletion import delete_range
 from kvdb.queries.range_query import (

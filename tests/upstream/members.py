@@ -5,11 +5,11 @@ import os
 from twisted.internet.defer import maybeDeferred
 
 from kvdb.access.guard import Guard
+from kvdb.common.lanes import Turns
 from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.errors import error_of
 from kvdb.etcd.messages import METHODS
 from kvdb.etcd.server import make_services
-from kvdb.http.turns import Turns
 from kvdb.rights.accounts import EnforcedAccounts
 from tests.etcd.calling import Stream
 from tests.node.cluster import Cluster

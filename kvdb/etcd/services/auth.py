@@ -66,7 +66,7 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.permissions import check_all
 from kvdb.etcd.services.kv import check_outcome
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.store.access.account_change import (
     AccountChange,
     ChangeAccounts,

@@ -34,7 +34,7 @@ from kvdb.etcd.messages import (
     MemberUpdateResponse,
     ResponseHeader,
 )
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.store import commands
 from kvdb.store.membership.peer_urls import read_url, url_problem
 

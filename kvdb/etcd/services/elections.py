@@ -30,7 +30,7 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.services.kv import check_outcome, key_value
 from kvdb.etcd.services.queue import Queue, created_at
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.store.commands import Outcome
 from kvdb.store.transaction import PutKey, Transaction
 

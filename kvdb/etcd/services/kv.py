@@ -30,7 +30,7 @@ from kvdb.etcd.messages import (
     RangeRequest,
 )
 from kvdb.etcd.wire import encode_counts, encode_kvs, encode_previous, kv_encoder
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.deletion import delete_range
 from kvdb.queries.range_query import (

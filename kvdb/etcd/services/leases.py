@@ -31,7 +31,7 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.permissions import denial_for
 from kvdb.etcd.services.kv import check_outcome
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.queries.deletion import end_lease
 from kvdb.queries.forwarded_renewals import RenewalForwarder
 from kvdb.queries.renewal_codec import (

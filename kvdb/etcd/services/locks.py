@@ -16,7 +16,7 @@ from kvdb.etcd.calls import Caller, Services
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.messages import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from kvdb.etcd.services.queue import Queue
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.store.transaction import DeleteKeys, Transaction
 
 

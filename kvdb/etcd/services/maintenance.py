@@ -46,7 +46,7 @@ from kvdb.etcd.paced import Messages, PacedCall
 from kvdb.etcd.services.kv import check_outcome
 from kvdb.etcd.version import VERSION, cluster_version
 from kvdb.health import EFFECTS, Condition
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.queries.checksum import checksum
 from kvdb.store.commands import OutcomeStatus, SetAlarm
 

@@ -38,7 +38,7 @@ from kvdb.etcd.backend import Backend, unsigned
 from kvdb.etcd.calls import Caller
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.services.kv import check_outcome
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.range_query import Found, RangeQuery, run_query
 from kvdb.store.commands import GrantLease, Outcome

@@ -23,7 +23,7 @@ from kvdb.etcd.backend import Backend, range_of
 from kvdb.etcd.messages import RangeRequest
 from kvdb.etcd.transactions import txn_response
 from kvdb.etcd.transactions.txn_plan import Plan, WithPrevious
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.queries import range_query
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Outcome, OutcomeStatus

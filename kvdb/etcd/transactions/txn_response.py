@@ -34,7 +34,7 @@ from kvdb.etcd.wire import (
     first_field,
     nested,
 )
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.changed_view import ChangedView
 from kvdb.queries.range_query import (

@@ -30,6 +30,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.common.json_fields import JSON_DECODER
+from kvdb.common.lanes import Turns
 from kvdb.etcd.calls import (
     ROTATE_KEY,
     UNREAD_SECONDS,
@@ -54,7 +55,7 @@ from kvdb.etcd.transports.ledger import Call, Ledger
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, Problem, Response
 from kvdb.http.streaming import Sink, Source, StreamingResponse
-from kvdb.http.turns import Steps, Turns
+from kvdb.http.tasks import Steps
 from kvdb.telemetry.limits import Limit, LimitHits
 
 log = Logger(namespace="kvdb.etcd")

@@ -30,6 +30,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.activity.action import Action, Result
+from kvdb.common.lanes import Turns
 from kvdb.etcd.actions import operation_of
 from kvdb.etcd.calls import (
     UNREAD_SECONDS,
@@ -60,7 +61,6 @@ from kvdb.etcd.transports.framing import (
 )
 from kvdb.etcd.transports.ledger import UNKNOWN_METHOD, Call, Ledger
 from kvdb.former_names import keep_former_names
-from kvdb.http.turns import Turns
 from kvdb.http2.stream import CANCEL, INTERNAL_ERROR, Headers, Stream, StreamHandler
 from kvdb.telemetry.limits import Limit, LimitHits
 from kvdb.telemetry.pools import PoolUse

@@ -48,6 +48,7 @@ from kvdb.backup.link import (
 )
 from kvdb.backup.place import Claimant
 from kvdb.backup.retention import Retention
+from kvdb.common.lanes import Lane
 from kvdb.database import DatabaseError
 from kvdb.health import Ability, Health
 from kvdb.node.backup.destination import (
@@ -211,6 +212,10 @@ class BackupShipper(RaftObserver):
     _prune_retry_seconds: float = 1.0
     _is_finishing: bool = False
     _is_stopped: bool = False
+    _lane: Lane = field(init=False)  # for reading the log
+
+    def __attrs_post_init__(self) -> None:
+        self._lane = Lane(self.clock)
 
     # Starting the tasks.
 
@@ -589,7 +594,7 @@ class BackupShipper(RaftObserver):
             size += sum([entry.size for entry in more])
             if first > last or size + SHIP_SLICE_BYTES > MAX_SHIPPED_BYTES:
                 return entries
-            await deferLater(self.clock, 0)
+            await self._lane.later_turn()
             self._check_running()
 
     def _note_complete(self, index: int, revision: int, at: float) -> None:

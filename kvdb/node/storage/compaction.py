@@ -14,7 +14,7 @@ the next leader.
 History is cut by a command that the leader proposes, so that every member forgets the
 same revisions.  Clients can propose it too; if `history_revisions` is 0, only they do.
 Each member then deletes ("sweeps") that history in slices: whenever it is free
-(`kvdb.node.storage.free_time`), and otherwise at each tick and with each write.  It
+(`kvdb.common.lanes.FreeTime`), and otherwise at each tick and with each write.  It
 first waits a bounded time for watches that are about to read that history.
 `kvdb.node.storage.garbage` decides when the engine is asked to give that space back to
 the file system.
@@ -36,11 +36,11 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.common.lanes import FreeTime
 from kvdb.former_names import keep_former_names
 from kvdb.node.health.disk_health import TREND_TICKS, DiskHealth
 from kvdb.node.raft_state import RaftObserver, RaftState
 from kvdb.node.settings import NO_HISTORY, NodeSettings
-from kvdb.node.storage.free_time import FreeTime
 from kvdb.node.storage.garbage import Garbage
 from kvdb.node.storage.history_age import HistoryAge
 from kvdb.node.storage.history_space import HistorySpace
@@ -151,12 +151,7 @@ class Compaction(RaftObserver):
         self._garbage = Garbage(self.store)
         self._age = HistoryAge(self.settings.history_seconds)
         self._free_time = FreeTime(
-            self.clock,
-            self.store,
-            self.log,
-            self.raft,
-            self.fail,
-            self._sweep_while_free,
+            self.clock, self.log.last_index, self._is_writing, self._sweep_while_free
         )
 
     def halted(self, why: str) -> None:
@@ -170,7 +165,7 @@ class Compaction(RaftObserver):
             store = self.store
             changes = commands + min(store.take_joined(), SLICE_EVENTS)
             if self._sweep(changes + changes // SWEEP_AHEAD):
-                self._free_time.wake()
+                self._wake_free_time()
 
     def _sweep(self, events: int, is_over: Callable[[], bool] | None = None) -> bool:
         """
@@ -201,6 +196,13 @@ class Compaction(RaftObserver):
             self._waited += self.settings.tick
         return self._is_waiting
 
+    def _wake_free_time(self) -> None:
+        if self.raft.running:
+            self._free_time.wake()
+
+    def _is_writing(self) -> bool:
+        return self.log.last_index() > self.store.applied_index
+
     def _sweep_while_free(self, is_over: Callable[[], bool]) -> bool:
         """Sweep one slice in the member's free time; return whether to continue."""
         # Deletions are writes to the engine.  They must not be the reason why clients'
@@ -208,7 +210,11 @@ class Compaction(RaftObserver):
         if self.space.is_short or self.store.engine.backlog >= SLOW_BACKLOG // 2:
             return False
         self._free_slices += 1
-        return self._sweep(SLICE_EVENTS, is_over)
+        try:
+            return self._sweep(SLICE_EVENTS, is_over)
+        except Exception:
+            self.fail(Failure())  # this runs outside the pump, which would catch it
+            return False
 
     def _sweep_at_tick(self) -> None:
         """Sweep one slice, unless the member's free time has done as much."""
@@ -217,7 +223,7 @@ class Compaction(RaftObserver):
         if self.space.is_short:
             self._sweep(URGENT_SLICE_EVENTS)
         elif slices < ENOUGH_FREE_SLICES and self._sweep(SLICE_EVENTS):
-            self._free_time.wake()
+            self._wake_free_time()
 
     def _is_flush_due(self) -> bool:
         """

@@ -15,14 +15,15 @@ from typing import Final
 
 from attrs import define
 from twisted.internet.defer import inlineCallbacks
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
+from kvdb.common.lanes import Lane
 from kvdb.database import PLAIN_DOWNLOAD, Backup
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.streaming import Sink, Source, StreamingResponse
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import consistency_of
 from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
@@ -57,7 +58,7 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
         b"x-kvdb-revision": b"%d" % backup.revision,
         b"x-kvdb-cluster-id": b"%016x" % backup.cluster_id,
     }
-    begin = Sending(context.clock, backup, context.limit_hits).begin
+    begin = Sending(Lane(context.clock), backup, context.limit_hits).begin
     return StreamingResponse(headers, context.clock, begin, backup.close)
 
 
@@ -68,11 +69,10 @@ class Sending:
     reactor's event loop, so that other requests are served in between.
     """
 
-    _clock: IReactorTime
+    _lane: Lane
     _backup: Backup
     _limit_hits: LimitHits
     _sink: Sink | None = None
-    _call: IDelayedCall | None = None
     _stall: IDelayedCall | None = None
     _paused: bool = False
 
@@ -82,11 +82,11 @@ class Sending:
         of the reactor's event loop.
         """
         self._sink = sink
-        self._call = self._clock.callLater(0, self._send)
+        self._lane.wait(self)
         return self
 
-    def _send(self) -> None:
-        self._call = None
+    def next_turn(self) -> None:
+        """Write the next piece of the backup."""
         sink = self._sink
         assert sink is not None, "sent before it began"
         try:
@@ -109,17 +109,17 @@ class Sending:
             return
         sink.write(piece)
         if not self._paused:
-            self._call = self._clock.callLater(0, self._send)
+            self._lane.wait(self)
 
     def pause(self) -> None:
         self._paused = True
         self._cancel()
-        self._stall = self._clock.callLater(BACKUP_STALL_SECONDS, self._abort)
+        self._stall = self._lane.clock.callLater(BACKUP_STALL_SECONDS, self._abort)
 
     def resume(self) -> None:
         self._paused = False
         self._cancel()
-        self._call = self._clock.callLater(0, self._send)
+        self._lane.wait(self)
 
     def stop(self) -> None:
         self._cancel()
@@ -136,7 +136,7 @@ class Sending:
         self._sink.abort()
 
     def _cancel(self) -> None:
-        for call in (self._call, self._stall):
-            if call is not None:
-                call.cancel()
-        self._call = self._stall = None
+        self._lane.forget(self)
+        if self._stall is not None:
+            self._stall.cancel()
+            self._stall = None

@@ -8,7 +8,7 @@ from kvdb.common.api_limits import MAX_REVISION
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.json_bodies import json_object
 from kvdb.rest.refusals import refused

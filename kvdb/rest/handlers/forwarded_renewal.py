@@ -16,8 +16,7 @@ from kvdb.access.rules import Principal
 from kvdb.http.checks import check_modifiers, check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response
-from kvdb.http.tasks import Stepwise
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.renewal_codec import CredentialKind, RenewalResult, Verdict
 from kvdb.rest.authorization import credentials_in
 from kvdb.rest.context import Context

@@ -18,7 +18,7 @@ from kvdb.common.recorded_times import choose, sample
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.handlers.listing import DEFAULT_KEYS, MAX_KEYS, MAX_PAGE_BYTES
 from kvdb.rest.parsing import (

@@ -9,12 +9,12 @@ from collections.abc import Mapping, Sequence
 from attrs import evolve
 
 from kvdb.common.api_limits import MAX_TTL
+from kvdb.common.lanes import TURN_SECONDS
 from kvdb.http.body_quota import SHORT_BODY_BYTES
 from kvdb.http.checks import IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response
-from kvdb.http.tasks import Stepwise
-from kvdb.http.turns import TURN_SECONDS, Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.rest.context import Context
 from kvdb.rest.etcd_v2 import refuse_v2_write
 from kvdb.rest.handlers.leases import check_leases, grant, id_for

@@ -22,8 +22,7 @@ from kvdb.common.key_range import one_key
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
-from kvdb.http.tasks import Stepwise
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.deletion import end_lease
 from kvdb.rest.context import Context
 from kvdb.rest.json_bodies import json_object

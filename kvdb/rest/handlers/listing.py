@@ -19,8 +19,7 @@ from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
-from kvdb.http.tasks import Stepwise
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.deletion import Deletion, DeletionRefused, delete_range
 from kvdb.queries.folded_keys import FoldedPrefix, count_folded, scan_folded
 from kvdb.queries.range_query import count_keys, last_keys

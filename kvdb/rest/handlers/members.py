@@ -16,7 +16,7 @@ from kvdb.etcd.version import cluster_version
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.handlers.probes import compact_json
 from kvdb.rest.json_bodies import json_object

@@ -28,7 +28,7 @@ from kvdb.database import Database, DatabaseError
 from kvdb.health import Ability, Condition, Unhealthy
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, Response, json_response
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 
 HEALTH_SECONDS: Final = 2.0
 """How long a health check waits for a linearizable read before it reports failure."""

@@ -22,8 +22,7 @@ from kvdb.common.json_fields import text_field
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
-from kvdb.http.tasks import Stepwise
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.transaction_reads import TransactionReads
 from kvdb.rest.context import Context

@@ -25,7 +25,7 @@ from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.queries.folded_keys import scan_folded
 from kvdb.rest.context import Context
 from kvdb.rest.handlers.listing import (

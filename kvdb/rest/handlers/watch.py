@@ -34,7 +34,7 @@ from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, problem_of
 from kvdb.http.streaming import PIECE_BYTES, Sink, Source, StreamingResponse
-from kvdb.http.turns import Steps
+from kvdb.http.tasks import Steps
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import (
     MAX_DIGITS,

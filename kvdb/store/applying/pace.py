@@ -3,6 +3,7 @@ Lets the reads that precede an entry's changes pause between turns of the reacto
 
 Such work is a generator (`Work`) that yields where it pauses.  Whoever drives it may
 write the current batch at each yield, so it holds no scan of the engine across one.
+It pauses when the store's `time_limit` (`kvdb.common.lanes`) is reached.
 
 Rule: a pause has no effect on any result.
 """

@@ -2,11 +2,11 @@ from __future__ import annotations
 
 from twisted.internet.task import Clock
 
+from kvdb.common.lanes import Turns
 from kvdb.etcd.errors import Code
 from kvdb.etcd.messages import HealthCheckRequest, HealthCheckResponse
 from kvdb.etcd.server import make_services
 from kvdb.etcd.transports.rpc import GrpcService
-from kvdb.http.turns import Turns
 from tests.etcd.streams import Call, call
 from tests.support.local_database import LocalDatabase
 

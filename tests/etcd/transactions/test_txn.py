@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from kvdb.common.key_range import KeyRange, one_key, with_prefix
-from kvdb.common.lanes import Lane
+from kvdb.common.lanes import TURN_SECONDS, Lane
 from kvdb.etcd.calls import Services, call_unary
 from kvdb.etcd.messages import (
     PutRequest,
@@ -22,7 +22,6 @@ from kvdb.etcd.messages import (
 from kvdb.etcd.services.kv import KV
 from kvdb.etcd.transactions import txn_response
 from kvdb.etcd.transactions.txn import Txn
-from kvdb.http.turns import TURN_SECONDS
 from kvdb.queries.range_query import CHECKED_AFTER
 from kvdb.simulation.checks.model import Read, Request, Step, agrees, carry_out
 from kvdb.simulation.workload.grpc_calls import GrpcReply

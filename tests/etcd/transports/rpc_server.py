@@ -6,6 +6,7 @@ from typing import Any
 
 from twisted.internet.task import Clock
 
+from kvdb.common.lanes import Turns
 from kvdb.etcd.calls import Caller, Responses
 from kvdb.etcd.errors import key_not_found
 from kvdb.etcd.messages import (
@@ -16,7 +17,6 @@ from kvdb.etcd.messages import (
     SnapshotResponse,
 )
 from kvdb.etcd.transports.rpc import GrpcService
-from kvdb.http.turns import Turns
 from tests.etcd.streams import Call, Noted, call
 
 PUT, RANGE = "etcdserverpb.KV/Put", "etcdserverpb.KV/Range"

@@ -12,6 +12,7 @@ from attrs import define, field
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
+from kvdb.common.lanes import Turns
 from kvdb.etcd import errors
 from kvdb.etcd.calls import Caller, LongResponse, Responses
 from kvdb.etcd.messages import (
@@ -37,7 +38,6 @@ from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response
 from kvdb.http.streaming import StreamingResponse
 from kvdb.http.tasks import start
-from kvdb.http.turns import Turns
 from tests.etcd.streams import Noted
 from tests.support.local_database import Server
 

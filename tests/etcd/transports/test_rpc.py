@@ -7,6 +7,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
+from kvdb.common.lanes import Turns
 from kvdb.database import (
     CompactedRevision,
     NoLeader,
@@ -31,7 +32,6 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.transports.framing import PREFIX, frame
 from kvdb.etcd.transports.rpc import DEADLINE_POLL_SECONDS, WHOLE_BYTES, GrpcService
-from kvdb.http.turns import Turns
 from kvdb.http2.stream import CANCEL
 from kvdb.telemetry.limits import Limit
 from tests.etcd.streams import call

@@ -6,8 +6,8 @@ from contextlib import suppress
 import pytest
 
 from kvdb.common.key_range import ALL_KEYS, with_prefix
+from kvdb.common.lanes import Turns
 from kvdb.database import NoSpace, NoSpaceForHistory
-from kvdb.http.turns import Turns
 from kvdb.queries.deletion import delete_range, end_lease
 from kvdb.store.commands import Compact, EndLease, GrantLease, OutcomeStatus
 from kvdb.store.engine.memory import MemoryEngine
