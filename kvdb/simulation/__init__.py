@@ -17,6 +17,9 @@ Deterministic simulation: whole clusters in virtual time, driven by a seed
     backups, backup_storage  continuous backup, with clones, restores and lost objects
     workload/                the simulated clients
     checks/                  what must hold during and after every run
+
+Rule: a seed gives the same run, byte for byte, on Python 3.11, 3.12 and 3.13 and with
+any `PYTHONHASHSEED`.
 """
 
 from kvdb.former_names import keep_former_names

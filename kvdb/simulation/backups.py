@@ -3,7 +3,16 @@ Continuous backup: what happens to its storage and to the clocks, the clones and
 restored clusters that write to the same URL, and what must be restorable in the end.
 
 `kvdb.simulation.checks.restores` judges the result of each restore.  This module says
-which restores must not be refused.
+which restores must not be refused:
+
+* After the faults, a new write of each cluster must become restorable.  If the storage
+  has vanished and a restored cluster has taken it first, the others must warn instead.
+* Without a lost object or a clone, the revisions within the retention must be
+  restorable.  So must their times, if the clocks were right and the leader never
+  changed.
+
+Not covered: the backups are not encrypted, and the requests of one step, such as
+pruning, never interleave with another member's.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ takes many turns of the reactor, and the faults that strike in the middle of tha
 Meanwhile clients read the keys, start watches and compact the history.  The usual
 checks find half an entry: the replay in a response, the watchers in a stream, and the
 observer in a storage engine, also after a crash.
+
+Not covered: the keys are too few to reach the limit above which a deletion takes
+several revisions (`kvdb.queries.deletion`).
 """
 
 from __future__ import annotations

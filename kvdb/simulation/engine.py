@@ -1,4 +1,10 @@
-"""A storage engine in memory that reports its reads, so that they can take time."""
+"""
+A storage engine in memory that reports its reads, so that they can take time.
+
+Not covered: this engine never runs out of disk space.  A real member normally refuses
+writes before its engine does; if the engine does run out, the member exits with status
+1 and has to be started again.
+"""
 
 from __future__ import annotations
 

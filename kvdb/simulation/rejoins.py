@@ -4,6 +4,9 @@ The faults of runs with `--rejoin`: wiped disks, and crashes within a replacemen
 In these runs, members also replace themselves after the faults *bit flip*, *disk put
 back* and *corrupt block*.  `kvdb.simulation.checks.replacements` checks all of them.
 
+Not covered: no run with `--rejoin` changes peer URLs, has a continuous backup, or has
+bad reads during a start.
+
 Rule: data is destroyed only as far as `Cluster.may_lose_data` allows, so a majority of
 the voters always keeps its data.
 """

@@ -1,6 +1,8 @@
 """
 Slowness that lasts until the faults are repaired, on some members or on all.
 
+Not covered: a run has only one hardship, and its lines lose no packets.
+
 Rules: each slowness is drawn so that a commit still fits into the request timeout, and
 so the cluster must be slow and nothing worse (`kvdb.simulation.checks.progress`).  No
 member is tuned for it.

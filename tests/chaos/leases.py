@@ -15,6 +15,8 @@ lease takes the place of each that ends.  The exit status is 1 if a check fails:
 
 How late they ended is reported: after their time, and after the bound that
 `kvdb.node.leases.lease_expiry` states.
+
+On a busy machine, those delays reflect the machine's load more than kvdb.
 """
 
 from __future__ import annotations

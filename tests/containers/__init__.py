@@ -8,4 +8,7 @@ Builds the image, and types the commands of docs/guides/containers.md, with Podm
     site.py        types the guide's commands, and checks that no write is lost
     scenarios.py   what happens to each cluster
     __main__.py    runs the scenarios
+
+Not covered: nothing runs the Services, the disruption budget or the limits of
+resources, which are only checked against the schemas of Kubernetes.
 """

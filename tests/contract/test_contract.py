@@ -1,4 +1,17 @@
-"""The contract, checked for each path and transport; see `tests.contract`."""
+"""
+The contract, checked for each path and transport; see `tests.contract`.
+
+* A request takes the path that its row names: the commands that it proposes and the
+  methods by which it reads the store are recorded.
+* It requires a permission for every key, range and lease, in both branches of a
+  transaction: each is withheld in turn, with the access file and with accounts.
+* Unless it asks for a stale read, it sees every earlier write and revocation: the
+  member applies them only during a read barrier or a write.
+* A read that waits for its turn is checked again afterwards.
+* Each failure of the database becomes the same error on every path.
+* The response has the current revision, and in etcd's API the current term: both change
+  after the header was cached.
+"""
 
 import json
 from functools import partial

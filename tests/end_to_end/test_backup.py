@@ -1,4 +1,8 @@
-"""Backup, restore and recovery of real clusters."""
+"""
+Backup, restore and recovery of real clusters.
+
+`python -m benchmarks.backup` runs the checks of backups with a million keys.
+"""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ docs/internals/testing.md names the releases).
 
 Rules: the counts are asserted, since some suites skip all their tests when they reach
 no server.  A judge has fewer tests to pass than on etcd only for reasons that
-docs/reference/etcd-api.md gives.
+`tests.judges.go_tests` gives.
 """
 
 from __future__ import annotations

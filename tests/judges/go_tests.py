@@ -4,6 +4,23 @@ etcd's own tests in Go, as Debian ships them, against members that are processes
 `go/` has a package that stands in for etcd's `integration`, which starts members inside
 the test's process.  Each test runs in a process of its own: a failed one may leave
 goroutines and servers behind.
+
+These tests do not pass on kvdb (see docs/reference/etcd-api.md for the differences):
+
+* `KVPutError`, `Alarm`: kvdb has no quota on the size of the store.
+* `KVForLearner`, `BalancerSupportLearner`: a learner of kvdb serves all requests.
+* Four `WatchFragment` tests: kvdb sends past changes in responses of up to 1 MiB.
+* Four `MaxStreams_ReachLimit` tests, `GetRevokedCRL`: they set options of etcd that
+  `tests.judges.member` does not translate.
+* `Migrate`: kvdb does not serve the API of etcd v2.
+* `WatchResumeInitRev`: it skips itself if changes arrive early.
+* `MaintenanceSnapshotErrorInflight`, `WatchCancelOnServer`, two
+  `WatchWithProgressNotify` tests: they appear to need etcd inside the test's process.
+* `CipherSuitesValid`, `GetFormat`: they expect the name of one of etcd's metrics, and a
+  particular cluster id.
+
+A few more tests of `clientv3` can time out on a busy machine, so the catalogue requires
+fewer than usually pass.
 """
 
 from __future__ import annotations

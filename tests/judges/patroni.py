@@ -4,7 +4,8 @@ and while members of the store are killed.
 
 Rules: replication is strictly synchronous, so no acknowledged row may be lost.
 PostgreSQL refuses root, for whom it runs as `nobody`; that user may be unable to reach
-the checkout, so the data and a copy of Patroni are in a temporary directory.
+the checkout, so the data and a copy of Patroni are in a temporary directory.  It
+must still be able to execute PostgreSQL and Python.
 """
 
 from __future__ import annotations

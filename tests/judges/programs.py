@@ -38,6 +38,9 @@ def etcdctl_of(release: str) -> str:
     """
     The path of the first etcdctl on PATH that belongs to a release, such as `3.5`.
 
+    Each Debian has only one release.  To have both, unpack the other's package with
+    `dpkg -x`, and add its directory `usr/bin` to the end of PATH.
+
     @raise NotInstalled: there is none.
     """
     for directory in os.get_exec_path():

@@ -510,7 +510,19 @@ def outcome_of(member: Path, states: Sequence[Keys]) -> str:
 def test_any_damage_gives_a_real_state_or_a_refusal(
     tmp_path: Path, stop: str, seed: int, is_whole_log: bool
 ) -> None:
-    """Run it with `-s` to see how often all keys come back."""
+    """
+    `recover` returns a state that the member had, less the ranges that it names, or
+    refuses with the reason.
+
+    With `-s -m slow` it prints these counts, which vary a little with RocksDB's files.
+    A whole log reaches back to an empty founding, and an earlier state has a warning::
+
+                               all keys  named ranges lost  earlier state  refused
+        clean stop, whole log  60        0                  0              0
+        crash, whole log       54        0                  6              0
+        clean stop             45        5                  0              10
+        crash                  34        9                  6              11
+    """
     rng = random.Random(f"{stop} {seed}")
     commands = random_commands(rng)
     states = states_of(commands)

@@ -32,7 +32,8 @@ from tests.raft.datadriven import find_files, main, run_file, without_logs
 from tests.raft.descriptions import describe_message, describe_ready, quote
 
 LIBRARY = os.environ.get("RAFT_CASES")
-"""The directory with the cases of etcd's raft library, if they are to be run."""
+"""The directory with the cases of etcd's raft library, if they are to be run.  It has
+them in the folders `confchange`, `interaction` and `quorum`."""
 
 OWN = Path(__file__).parent / "cases"
 

@@ -8,6 +8,9 @@ Memory is counted by following references, not from a list, so a container that 
 to kvdb tomorrow is counted too.  A container is named after the attribute that leads to
 it, such as `Watches._by_key`, and those within it get `[]` appended.  Equal names are
 added up, also over the members.
+
+Not covered: RocksDB, TLS, the audit log, memory that C libraries hold, and the
+transports of the `aio` and `sync` clients.
 """
 
 from __future__ import annotations

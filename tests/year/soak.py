@@ -10,6 +10,11 @@ The exit status is 1 if another client gets an error, a member ends, the leak is
 refused, the backup has a gap or cannot restore the last revision, or a member's use of
 a resource passes a ceiling or keeps growing (`tests.year.levels`).  It is 2 if the
 namespaces that the disks need are not permitted.
+
+The live data stays the same size, while three things pile up: history, at four disks in
+the hour, since no client frees space by compacting; leases that puts with `ttl` leave
+behind; and the leaked watches.  Rare operations, such as a backup, a change of leader
+or `Defragment`, run once in each quarter of the run.
 """
 
 from __future__ import annotations

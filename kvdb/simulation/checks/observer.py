@@ -119,7 +119,7 @@ class Observer:
     """
     Checks Raft's invariants on the simulated machines after every event.
 
-    @ivar counts: events by name; see docs/internals/testing.md.
+    @ivar counts: how often each event has occurred, by its name.
     @ivar trace: called with each line of the trace.
     @ivar change_is_pending: returns whether a membership change is in progress.
     @ivar starts: the starts of each member, in order.

@@ -12,6 +12,8 @@ A restore is refused, or it gives the keys of one cluster at one revision, and:
 One wrong time cannot be noticed, and is excused: if a clock was behind when the oldest
 full backup was taken, no earlier time contradicts it.  Full backups whose times lie in
 the future do not count, since those times are plainly wrong.
+
+Not covered: the leases and accounts of a restore are not compared.
 """
 
 from __future__ import annotations
