@@ -282,7 +282,8 @@ class Completion(Protocol[Told_contra]):
 class BatchListener(Protocol):
     """
     Notified before and after a member completes several requests in a row, so that
-    their responses can be sent together.
+    their responses can be sent together.  A client that waits for many of them is then
+    woken only once.
     """
 
     def begin_batch(self) -> None:

@@ -7,6 +7,9 @@ A client's HTTP/2 connection.
         ^                                      |                     |
         +--- one write for all streams --------+ <--respond, send----+
 
+Writing to the socket is most of what a request costs in this layer, so the streams of a
+connection share each write.
+
 Rules:
 
 * The output of all streams is written together: at the end of a read, of a batch of

@@ -7,6 +7,11 @@ The response to it repeats the one before, and is left out; a second repetition 
 as the leader may then have missed the first.  Consecutive appends are merged, and so
 are consecutive acknowledgements, since each message costs its receiver a step of Raft.
 
+A delayed commit index is sent in the end even to a follower where no writer waits,
+because its watches do.  Omitting it would gain little: with one client, the rate of
+writes depends on the Python code that each member runs for a batch, more than on how
+often the member is woken.
+
 Rules: messages to a member are given to the transport in order.  A delayed message
 waits for `LATE_SECONDS` at most, and is not delayed for a member whose own clients wait
 for the commit index.  Raft tolerates the loss of any of these messages.  Proposals

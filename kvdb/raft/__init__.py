@@ -23,4 +23,7 @@ The design follows etcd's raft library (https://github.com/etcd-io/raft, by the 
 authors, Apache License 2.0): the `RawNode` and `Ready` interface, the message types,
 asynchronous storage writes, the tracking of followers' progress, and membership
 changes.  That library's data-driven test cases also run against this core.
+
+A member uses neither joint membership changes nor lease reads.  The core has them
+because those test cases need them.
 """

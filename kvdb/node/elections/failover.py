@@ -4,6 +4,8 @@ Fast failover: what a follower does when the leader's process has exited.
 A killed process closes its connections and its port immediately, while an election
 timeout takes a second or two.  So a follower whose leader has disconnected and refuses
 new connections forgets it, and starts pre-votes after a short random time, a few times.
+A network partition does not have that effect, because connections then time out instead
+of being refused.
 
 A learner starts no elections, so Raft never has it give up a silent leader.  It forgets
 one here, so that its status, its errors and its metrics show that it is cut off.

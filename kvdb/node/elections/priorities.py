@@ -4,7 +4,12 @@ spite of it.  `kvdb.node.elections.leadership` makes the transfers.
 
 A priority counts once its member has been fit and caught up for a waiting time.  Each
 *setback* of the member doubles that time: it disconnects or falls silent, reports being
-unfit, fails to take over, or loses leadership to a member with a lower priority.
+unfit, fails to take over, or loses leadership to a member with a lower priority.  So a
+member that is unfit only while it leads is tried ever more rarely.
+
+To Raft, a transfer that an operator requests looks like any other.  So the member that
+served the request names the new term in its reports, and the leader of that term
+ignores priorities for a while.
 
 Rules:
 

@@ -8,7 +8,7 @@ the data directories, tell their members apart.
 Rules:
 
 * A member whose data directory is not the recorded one, or is an older copy of it, is
-  refused: it may have forgotten a vote (docs/internals/architecture.md, instances).
+  refused: it may have forgotten a vote, or entries that it has acknowledged.
 * A founding member is refused if its release starts a cluster at a different revision
   than this member's did.
 * A peer that knows this member's id by another instance id is never recorded.

@@ -12,6 +12,9 @@ It has three parts, which describe the current keys:
 A read at an older revision takes its records from a view of the engine, and its count
 from `kvdb.store.ranges.past_blocks`.
 
+Each response to a range states how many keys the whole range has, and the index finds
+that number without reading them all.
+
 Rules:
 
 * The index is derived from the engine, and is only in memory.  Applying an entry
