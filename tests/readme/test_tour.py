@@ -71,7 +71,7 @@ def type_watch(shell: Shell, watch: Step) -> None:
 
 
 def test_short_tour(checkout: Shell) -> None:
-    *steps, cleanup = steps_of("README.md", "A short tour")
+    *steps, cleanup = steps_of("README.md", "Run it")
     checkout.type(steps)
     assert not list((checkout.directory / "run").glob("*.pid"))
     checkout.type([cleanup])
