@@ -18,7 +18,7 @@ from tests.support.console_docs import Shell, Step, steps_of
 from tests.support.processes import until
 
 BACKUP = "docs/guides/backup.md"
-RESTORE = "docs/guides/run-by-hand.md"
+RESTORE = "docs/guides/restore-by-hand.md"
 REFERENCE = "docs/reference/backups.md"
 
 

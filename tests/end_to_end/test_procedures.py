@@ -18,8 +18,7 @@ TWO_SITES = "docs/guides/two-sites.md"
 
 
 def test_running_members_by_hand(shell: Shell) -> None:
-    # test_operations.py types the rest, on a cluster that has a backup.
-    type_page(shell, "docs/guides/run-by-hand.md", before="Stop all members")
+    type_page(shell, "docs/guides/run-by-hand.md")
 
 
 def test_a_cluster_from_init_and_its_changes(tmp_path: Path) -> None:

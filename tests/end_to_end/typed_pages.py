@@ -14,17 +14,14 @@ def typed_headings(page: str) -> list[str]:
     return [text.partition("\n")[0] for text in sections if "```console" in text]
 
 
-def type_page(shell: Shell, page: str, before: str = "") -> None:
+def type_page(shell: Shell, page: str) -> None:
     """
     Run every command of a page in order, and compare the output with the page.
 
     Each section runs in a new shell process, which has its own timeout, so the `export`
     commands of the earlier sections are repeated before it.
-
-    @param before: the heading at which to stop, if not at the end of the page.
     """
     headings = typed_headings(page)
-    headings = headings[: headings.index(before)] if before else headings
     assert headings
     assert len(set(headings)) == len(headings), "steps_of finds only the first of two"
     exports: list[Step] = []

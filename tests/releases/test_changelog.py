@@ -14,10 +14,20 @@ from tests.support.releases import RELEASES
 APPENDIX = ROOT / "docs/reference/earlier-releases.md"
 
 
-def test_the_changelog_and_the_upgrade_guide_have_this_version():
+def test_the_changelog_begins_with_this_version():
     newest = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
     assert newest.startswith(f"{__version__} (")
-    assert f"\n## {__version__}\n" in (ROOT / "docs/guides/upgrade.md").read_text()
+
+
+def test_no_release_has_more_than_six_highlights():
+    text = (ROOT / "CHANGELOG.md").read_text()
+    lists = re.findall(r"(?ms)^### Highlights\n(.*?)^#", text)
+    assert max(one.count("\n- ") for one in lists) <= 6
+
+
+def test_the_upgrade_guide_has_no_section_for_a_release():
+    text = (ROOT / "docs/guides/upgrade.md").read_text()
+    assert re.findall(r"(?m)^#.*\d\.\d.*", text) == []
 
 
 def test_only_the_appendix_names_releases_by_their_commits():
@@ -48,12 +58,13 @@ def test_an_entry_begins_with_what_a_user_must_do(tmp_path):
     for name in ("pyproject.toml", "changes/template.jinja"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text((ROOT / name).read_text())
-    for name in ("api/+a.fixed", "cli/+b.added", "cli/+c.fixed", "+d.upgrading"):
+    of_areas = ("api/+a.fixed", "cli/+b.added", "cli/+c.fixed")
+    for name in (*of_areas, "+d.upgrading", "+e.highlight"):
         (tmp_path / "changes" / name).parent.mkdir(exist_ok=True)
         (tmp_path / f"changes/{name}.md").write_text(name.split("+")[1][0])
     draft = [sys.executable, "-m", "towncrier", "build", "--draft", "--version", "9"]
     entry = subprocess.check_output(draft, cwd=tmp_path, text=True)
     assert entry.strip().split("\n\n")[1:] == [
-        *("### Before you upgrade", "- d", "### Added", "#### kvdbctl", "- b"),
-        *("### Fixed", "#### HTTP API", "- a", "#### kvdbctl", "- c"),
+        *("### Upgrade steps", "- d", "### Highlights", "- e\n- b"),
+        *("### Corrected faults", "- a\n- c"),
     ]
