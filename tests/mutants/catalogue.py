@@ -1620,7 +1620,7 @@ MUTANTS: Final = (
     Mutant(
         "a stalled reader keeps a backup open forever",
         "rest/handlers/backup.py",
-        "self._clock.callLater(BACKUP_STALL_SECONDS, self._abort)",
+        "self._lane.clock.callLater(BACKUP_STALL_SECONDS, self._abort)",
         "None",
         tests="tests/rest/handlers/test_backup.py",
     ),
