@@ -878,7 +878,7 @@ class Node(RaftObserver):
         if self.raft.running and self.store.known_version >= LOG_FORMATS[2]:
             self._update_log_identity(is_format_1=False)
 
-    def applied(self, entries: int, commands: int) -> None:
+    def applied(self, entries: Sequence[Entry], commands: int) -> None:
         """
         Pass newly applied changes to the watches and the leases, and clear the health
         condition `REPLAYING` as soon as a restarted member has applied its log again.

@@ -182,7 +182,7 @@ class Pump:
     _overdue_reads: OverdueReads = field(init=False)
     _handlers: Handlers = field(init=False)
     _observers: Sequence[RaftObserver] = field(init=False, default=())
-    _on_applied: Sequence[Callable[[int, int], None]] = field(init=False)
+    _on_applied: Sequence[Callable[[Sequence[Entry], int], None]] = field(init=False)
     _advancing: bool = False
     _turn_call: IDelayedCall | None = None
     _ticking: LoopingCall | None = None
@@ -516,7 +516,7 @@ class Pump:
     def _sync_commit_index(self) -> None:
         self.writer.remember()
 
-    def _notify_applied(self, entries: int, commands: int) -> None:
+    def _notify_applied(self, entries: Sequence[Entry], commands: int) -> None:
         for applied in self._on_applied:
             applied(entries, commands)
 

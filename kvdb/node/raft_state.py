@@ -12,14 +12,14 @@ A part asks for the least of these that it needs.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from attrs import define, field
 
 from kvdb.node.settings import NodeSettings
 from kvdb.raft.confchange import Change
-from kvdb.raft.messages import NO_NODE, ConfState, Role
+from kvdb.raft.messages import NO_NODE, ConfState, Entry, Role
 from kvdb.raft.raft import Raft
 from kvdb.raft.rawnode import RawNode
 from kvdb.raft.status import Status
@@ -43,12 +43,11 @@ class RaftObserver:
     def leader_changed(self) -> None:
         """Called when the known leader or this member's Raft role has changed."""
 
-    def applied(self, entries: int, commands: int) -> None:
+    def applied(self, entries: Sequence[Entry], commands: int) -> None:
         """
         Called after a batch of committed log entries was applied to the store.
 
-        @param entries: the number of entries in the batch.
-        @param commands: the number of commands in those entries.
+        @param commands: the number of commands in the `entries`.
         """
 
     def halted(self, why: str) -> None:

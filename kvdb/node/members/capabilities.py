@@ -16,7 +16,7 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from attrs import define, field
@@ -25,6 +25,7 @@ from twisted.logger import Logger
 from kvdb.database import NotCapable, Unavailable
 from kvdb.node.explanations import NOT_ADDED, RETRY
 from kvdb.node.raft_state import RaftObserver
+from kvdb.raft.messages import Entry
 from kvdb.store.commands import Command, Compact
 from kvdb.store.releases import (
     FOUNDING_FORMAT,
@@ -163,7 +164,7 @@ class Capabilities(RaftObserver):
             why = _explain(self._members_below(newest), newest)
             yield f"what this release adds is {NOT_UPGRADED}: {why}"
 
-    def applied(self, entries: int, commands: int) -> None:
+    def applied(self, entries: Sequence[Entry], commands: int) -> None:
         if (
             self._recorded_version == NEWEST_STORED_VERSION
             and self.store.format_version == STORE_FORMAT

@@ -24,7 +24,7 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 from attrs import define, field
@@ -388,7 +388,7 @@ class Membership(RaftObserver):
         """
         return moved_url(self.moves, member.id, member.url)
 
-    def applied(self, entries: int, commands: int) -> None:
+    def applied(self, entries: Sequence[Entry], commands: int) -> None:
         if self.store.members is not self._members:  # a member was updated
             self.installed()
 

@@ -56,7 +56,7 @@ class Applier:
     @ivar apply_change: applies a membership entry.
     @ivar deliver: sends the Raft core its acknowledgements for a message in `queue`,
         once all entries in the message are applied.
-    @ivar applied: receives the number of entries applied, and of commands in them.
+    @ivar applied: receives the applied entries, and the number of commands in them.
     @ivar remember: makes the commit index durable after a membership change.
     @ivar listeners: notified before and after several requests are completed in a row,
         so that their responses can be sent together.
@@ -72,7 +72,7 @@ class Applier:
     apply_change: Callable[[Entry], Settled]
     remember: Callable[[], None]
     deliver: Callable[[Sequence[Message]], None]
-    applied: Callable[[int, int], None]
+    applied: Callable[[Sequence[Entry], int], None]
     listeners: list[BatchListener] = field(factory=list)
     latency: Histogram = field(factory=Histogram)
     queue: deque[Message] = field(factory=deque)
@@ -151,7 +151,7 @@ class Applier:
             # again.
             self.proposals.applied_term(self._term)
         if store.applied_index > before:
-            self.applied(store.applied_index - before, commands)
+            self.applied(entries[: store.applied_index - before], commands)
 
     def _apply_normal(self, entries: Sequence[Entry]) -> int:
         """

@@ -26,7 +26,7 @@ engine is asked for the space of whatever was removed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -47,6 +47,8 @@ from kvdb.node.storage.history_space import HistorySpace
 from kvdb.node.storage.log_bound import LogBound
 from kvdb.node.storage.log_writer import LogWriter
 from kvdb.node.writes.write_gate import WriteGate
+from kvdb.raft.log import entries_size
+from kvdb.raft.messages import Entry
 from kvdb.store.commands import Command, Compact, Outcome
 from kvdb.store.engine.base import SLOW_BACKLOG, EngineDamaged, EngineUnreadable
 from kvdb.store.history import MARK_BYTES
@@ -132,6 +134,7 @@ class Compaction(RaftObserver):
     space: HistorySpace = field(kw_only=True)
     is_watched: Callable[[], bool] = field(default=lambda: False, kw_only=True)
     _entries_since_flush: int = 0
+    _bytes_since_flush: int = 0
     _flushing: bool = False
     _compacting: bool = False
     _next_age_check: float = 0.0
@@ -157,8 +160,9 @@ class Compaction(RaftObserver):
     def halted(self, why: str) -> None:
         self._free_time.stop()
 
-    def applied(self, entries: int, commands: int) -> None:
-        self._entries_since_flush += entries
+    def applied(self, entries: Sequence[Entry], commands: int) -> None:
+        self._entries_since_flush += len(entries)
+        self._bytes_since_flush += entries_size(entries)
         if not self._flushing and self._is_flush_due() and self.disk.has_reserve():
             self._begin_flush()
         if commands:
@@ -230,11 +234,10 @@ class Compaction(RaftObserver):
         Whether enough entries or bytes were applied to start another flush of the
         store.
         """
-        store, settings = self.store, self.settings
-        if self._entries_since_flush >= settings.snapshot_count:
-            return True
-        grown = self.log.bytes_between(store.durable_index, store.applied_index)
-        return grown >= settings.snapshot_bytes
+        return (
+            self._entries_since_flush >= self.settings.snapshot_count
+            or self._bytes_since_flush >= self.settings.snapshot_bytes
+        )
 
     def _keep_log_bounded(self) -> None:
         """
@@ -264,7 +267,7 @@ class Compaction(RaftObserver):
             self._begin_flush()
 
     def _begin_flush(self) -> None:
-        self._entries_since_flush = 0
+        self._entries_since_flush = self._bytes_since_flush = 0
         self._flushing = True
         self._garbage.note_flush()
         self.store.begin_flush()
