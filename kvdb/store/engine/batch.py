@@ -61,7 +61,7 @@ class WriteBatch:
         """The value at `key`, including the changes of the batch, or None."""
         found = self.changes.get(key, _MISSING)
         if isinstance(found, _Missing):
-            found = self.ahead.pop(key, _MISSING)
+            found = self.ahead.get(key, _MISSING)
             if isinstance(found, _Missing):
                 return self.engine.get(key)
         return found
