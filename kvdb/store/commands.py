@@ -16,7 +16,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from attrs import define, frozen
+from attrs import define, field, frozen
 
 from kvdb.store.access.account_change import ChangeAccounts
 from kvdb.store.transaction import PutKey, Transaction
@@ -85,7 +85,7 @@ class Put:
     ttl: int = 0
 
 
-@frozen(slots=True)
+@define(slots=True, unsafe_hash=True)
 class Delete:
     """The command that removes one key, if its condition holds."""
 
@@ -435,6 +435,8 @@ class Outcome:
         or 0 for each nested transaction that was executed, then the number of keys that
         each deletion deleted.  For `RenewLeases`, 1 or 0 for whether each lease was
         renewed.
+    @ivar absent_at: for a delete of a missing key, the store's revision at that moment.
+        Unlike `revision`, it is not hashed or stored, so releases may differ in it.
     """
 
     status: OutcomeStatus
@@ -442,3 +444,4 @@ class Outcome:
     reason: Reason = Reason.NOT_KEPT
     number: int = 0
     results: tuple[int, ...] = ()
+    absent_at: int = field(default=NO_REVISION, eq=False, repr=False)

@@ -675,7 +675,7 @@ class Store(StoreReads):
         if failure := _condition_failure(condition.kind, condition.revision, current):
             return failure
         if current is None:
-            return Outcome(OutcomeStatus.NOT_FOUND)
+            return Outcome(OutcomeStatus.NOT_FOUND, absent_at=self.revision)
         self._keys.remove(command.key, time_ms, current)
         return Outcome(OutcomeStatus.DONE, self.revision)
 

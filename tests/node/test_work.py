@@ -2,8 +2,8 @@
 The amount of work of a write and a read, counted rather than timed, as times are
 unreliable on shared machines.
 
-The limits are the measured counts plus a sixth. Lower them after an improvement; raise
-them only for a known reason.
+The limits are a little above the measured counts. Lower them after an improvement;
+raise them only for a known reason.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvdb.etcd.messages import (
     Compare,
     DeleteRangeRequest,
+    DeleteRangeResponse,
     LeaseGrantRequest,
     LeaseRevokeRequest,
     PutRequest,
@@ -215,7 +216,7 @@ class Work(SynchronousTestCase):
         self.assertLess(self.calls(BATCH, put), 234)
 
     def test_single_write(self) -> None:
-        self.assertLess(self.calls(1, put), 1420)
+        self.assertLess(self.calls(1, put), 1380)
 
     def test_concurrent_reads(self) -> None:
         self.assertLess(self.calls(BATCH, get), 83)
@@ -233,12 +234,12 @@ class Work(SynchronousTestCase):
         self.assertLess(self.calls(BATCH, grpc_txn, self.grpc), 253)
 
     def test_single_transaction(self) -> None:
-        self.assertLess(self.calls(1, grpc_txn, self.grpc), 1540)
+        self.assertLess(self.calls(1, grpc_txn, self.grpc), 1495)
 
     def test_single_lock(self) -> None:
         self.grpc.ask(1, LONE_WRITES["grant"])
-        self.assertLess(self.calls(1, grpc_lock, self.grpc), 2280)
-        self.assertLess(self.calls(1, LONE_WRITES["unlock"], self.grpc), 2000)
+        self.assertLess(self.calls(1, grpc_lock, self.grpc), 2090)
+        self.assertLess(self.calls(1, LONE_WRITES["unlock"], self.grpc), 1595)
 
     def test_a_lone_write_takes_one_round_between_the_members(self) -> None:
         sent: Counter[str] = Counter()
@@ -264,6 +265,19 @@ class Work(SynchronousTestCase):
                 client.ask(1, request)
                 # For each follower: the entry, its response, and the commit index.
                 self.assertEqual(sent, Counter(APP=4, APP_RESP=2, PROP=forwards), name)
+
+    def test_a_deletion_of_a_missing_key_has_the_revision_of_its_moment(self) -> None:
+        client, store = self.grpc.client, self.cluster.leader().store
+        before = store.revision
+        deletion = "KV/DeleteRange", DeleteRangeRequest(key=b"/new")
+        calls = [deletion, ("KV/Put", PutRequest(key=b"/new")), deletion]
+        self.grpc.ask(3, calls.__getitem__)
+        first, _, last = (one.body[5:] for one in list(client.responses.values())[-3:])
+        found = map(DeleteRangeResponse.FromString, (first, last))
+        self.assertEqual(
+            [(one.deleted, one.header.revision) for one in found],
+            [(0, before), (1, before + 2)],
+        )
 
     def test_each_key_of_a_page(self) -> None:
         def page(keys: int) -> float:

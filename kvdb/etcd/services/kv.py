@@ -41,7 +41,15 @@ from kvdb.queries.range_query import (
     run_query,
 )
 from kvdb.store.codecs.record_codec import RECORD, encode_record
-from kvdb.store.commands import Compact, Outcome, OutcomeStatus, Put, Reason, Record
+from kvdb.store.commands import (
+    Compact,
+    Delete,
+    Outcome,
+    OutcomeStatus,
+    Put,
+    Reason,
+    Record,
+)
 from kvdb.store.limits import APPLIED_LIMITS
 from kvdb.store.ranges.range_part import PART_KEYS
 from kvdb.store.ranges.range_view import RangeView
@@ -60,6 +68,7 @@ Seconds between checks whether a `physical` compaction has deleted the old histo
 """
 
 _COUNT_OF_ONE: Final = encode_counts(1, more=False)
+_ONE_DELETED: Final = DeleteRangeResponse(deleted=1).SerializeToString()
 
 _TARGETS: Final = {
     RangeRequest.VERSION: Target.VERSION,
@@ -358,15 +367,34 @@ class KV:
 
     # DeleteRange.
 
-    @inlineCallbacks
     def delete_range(
         self, request: DeleteRangeRequest, caller: Caller
-    ) -> Steps[UnaryResponse]:
+    ) -> Pending | Deferred[Any]:
         """
         Serve `DeleteRange`: delete keys, and return their records if `prev_kv` is set.
         """
         if not request.key:
             raise errors.empty_key()
+        if request.range_end or request.prev_kv:
+            return self._delete_range(request, caller)
+        write = Pending(
+            partial(self.backend.database.write_for, Delete(request.key)),
+            self._deletion_response,
+        )
+        if self.backend.permissions.is_open:
+            return write
+        allowed = self.backend.linearize(caller, [writes(one_key(request.key))])
+        return allowed.addCallback(lambda _: write.as_deferred())
+
+    def _deletion_response(self, outcome: Outcome) -> bytes:
+        if outcome.status is OutcomeStatus.NOT_FOUND:
+            return self.backend.encoded_header(outcome.absent_at)
+        return self.backend.encoded_header(outcome.revision) + _ONE_DELETED
+
+    @inlineCallbacks
+    def _delete_range(
+        self, request: DeleteRangeRequest, caller: Caller
+    ) -> Steps[UnaryResponse]:
         backend = self.backend
         keys = range_of(request.key, request.range_end)
         if not backend.permissions.is_open:

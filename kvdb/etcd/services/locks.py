@@ -17,7 +17,7 @@ from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.messages import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from kvdb.etcd.services.queue import Queue
 from kvdb.http.tasks import Steps
-from kvdb.store.transaction import DeleteKeys, Transaction
+from kvdb.store.commands import Delete, OutcomeStatus
 
 
 @define(slots=True, eq=False)
@@ -49,10 +49,9 @@ class Locks:
         """Serve `Unlock`: release a lock by deleting the key that `Lock` returned."""
         if not request.key:
             raise EtcdError(Code.UNKNOWN, "etcdserver: key is not provided")
-        keys = one_key(request.key)
-        yield self.backend.linearize(caller, [writes(keys)])
-        command = Transaction(success=(DeleteKeys(keys),))
-        outcome = yield self.backend.database.write(command)
-        if any(outcome.results[1:]):  # the number of deleted keys
-            caller.note_write(outcome.revision)
+        yield self.backend.linearize(caller, [writes(one_key(request.key))])
+        outcome = yield self.backend.database.write(Delete(request.key))
+        if outcome.status is OutcomeStatus.NOT_FOUND:
+            return UnlockResponse(header=self.backend.header(outcome.absent_at))
+        caller.note_write(outcome.revision)
         return UnlockResponse(header=self.backend.header(outcome.revision))
