@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 from contextlib import closing
 from pathlib import Path
 
@@ -26,7 +27,7 @@ from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import Event, encode_event, encode_record
 from kvdb.store.commands import Command, GrantLease, Put, Record
 from kvdb.store.engine.base import EngineError
-from kvdb.store.engine.rocks import RocksEngine
+from kvdb.store.engine.rocks import RocksEngine, RocksEngines
 from kvdb.store.leases import Lease, encode_lease
 from kvdb.store.transaction import PutKey, Transaction
 from kvdb.wal.instance import InstanceFile
@@ -41,6 +42,7 @@ from tests.offline.member import (
     nothing,
     some_commands,
 )
+from tests.support import ROOT
 
 BOOT = "0b75bb73-4c2c-4a3e-9a9e-3f1ab6d9d1a2"
 
@@ -196,6 +198,30 @@ def test_unknown_file_in_the_log_directory(member: Path) -> None:
     finding = only(check(member))
     assert not finding.is_error
     assert finding.path.endswith("/log/notes")
+
+
+def test_every_documented_file_belongs_in_the_log_directory(member: Path) -> None:
+    page = (ROOT / "docs/internals/log-format.md").read_text()
+    table = page.split("| name | content |")[1].split("\n\n")[0]
+    names = re.findall(r"^\| `(?!log-)([\w.-]+)` \|", table, re.MULTILINE)
+    assert "HELD_BACK" in names
+    for name in names:
+        (member / "log" / name).touch()
+    found = check(member).findings.found
+    assert [one.path for one in found if "does not belong" in one.what] == []
+
+
+@pytest.mark.parametrize("left", ["nothing", "directory", "empty engine"])
+def test_a_lost_store_is_an_error(member: Path, left: str) -> None:
+    shutil.rmtree(member / "store")
+    if left == "directory":  # as when its volume is not mounted
+        (member / "store").mkdir()
+    elif left == "empty engine":  # as a refused start leaves it
+        RocksEngines(real_filesystem(), f"{member}/store").open().close()
+    finding = only(check(member))
+    assert finding.is_error
+    assert finding.what == "the store that belongs to the log is missing"
+    assert "kvdbctl recover" in finding.remedy
 
 
 def test_missing_log(member: Path) -> None:

@@ -48,6 +48,7 @@ _OTHER_FILES: Final = frozenset(
         MOVES,
         FORMER_URLS,
         FOUNDING_FILE,
+        "HELD_BACK",
         RESTORED_FROM_FILE,
         BACKED_UP_FILE,
         LOST_MEMBERS_FILE,

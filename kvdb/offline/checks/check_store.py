@@ -96,11 +96,11 @@ class StoreCheck:
         @param log: the log of the same data directory; None if it cannot be read.
         """
         if not is_directory(self._path):
-            self.findings.warning(self._path, None, "there is no store", START)
+            self._report_no_store(self._path, log)
             return
         name = current_engine(ReadOnlyFileSystem(), self._path)
         if name is None:
-            self._check_without_current_file()
+            self._check_without_current_file(log)
             return
         path = f"{self._path}/{name}"
         if is_directory(path):
@@ -114,12 +114,27 @@ class StoreCheck:
                 path if os.path.isdir(path) else f"{self._path}/CURRENT", error
             )
 
-    def _check_without_current_file(self) -> None:
+    def _report_no_store(self, path: str, log: WriteAheadLog | None) -> None:
+        if not self._report_if_lost(log):
+            self.findings.warning(path, None, "there is no store", START)
+
+    def _report_if_lost(self, log: WriteAheadLog | None) -> bool:
+        """
+        Report a missing or empty store as an error if `log` continues an earlier state,
+        with which a member refuses to start.  Return whether that is so.
+        """
+        is_lost = log is not None and log.first_index() > 1
+        if is_lost:
+            what = "the store that belongs to the log is missing"
+            self.findings.error(self._path, None, what, PARTS_REMEDY)
+        return is_lost
+
+    def _check_without_current_file(self, log: WriteAheadLog | None) -> None:
         path = f"{self._path}/CURRENT"
         engines = [one for one in os.listdir(self._path) if one.startswith("engine-")]
         if engines in ([], ["engine-00000001"]):
-            # The first start of the node was interrupted.
-            self.findings.warning(path, None, "there is no store", START)
+            # The first start of the node may have been interrupted.
+            self._report_no_store(path, log)
         else:
             self.findings.error(path, None, f"it is missing, but there is {engines}")
 
@@ -209,7 +224,9 @@ class StoreCheck:
         if self._counts_by_kind[OUTCOMES.prefix] != self._counts_by_kind[TOKENS.prefix]:
             what = "the numbers of outcomes and of idempotency keys differ"
             self.findings.error(engine.path, None, what)
-        if log is not None and store.applied_index:
+        if not store.applied_index:
+            self._report_if_lost(log)
+        elif log is not None:
             self._check_against_log(log, store)
 
     def _check_against_log(self, log: WriteAheadLog, store: Store) -> None:
