@@ -74,6 +74,12 @@ def test_a_job_and_a_watch_that_outlive_their_loop_say_so(client):
     asyncio.run(watch.close())
 
 
+def test_the_block_of_a_watch_ends_quietly_after_its_loop(client):
+    watch = asyncio.run(client.watch("/").__aenter__())
+    asyncio.run(watch.__aexit__(None, None, None))
+    assert asyncio.run(watch.get()) is None
+
+
 def test_a_mapping_is_read_after_its_loop_only_if_it_was_closed(client):
     mapping = asyncio.run(client.watched_mapping("/m/").start())
     with pytest.raises(RuntimeError, match="loop that is closed"):

@@ -104,6 +104,9 @@ class Watch(_Block[watch.Watch], WatchState):
     `Delete` events), connected during an `async with` block.
     """
 
+    async def __aexit__(self, kind: Any, error: Any, traceback: Any) -> None:
+        await self.close()  # which also works once the watch's loop is gone
+
     def __aiter__(self) -> Self:
         return self
 
