@@ -223,6 +223,7 @@ def restore_continuous(
             revision=revision,
             time_ms=time_ms,
         )
+    end_ms = made.backup_end_ms if as_json else None  # people get it in a remark
     print_result(
         {
             "data_dir": data_dir,
@@ -230,6 +231,7 @@ def restore_continuous(
             **({"history": made.history} if made.history else {}),
             "restored_revision": made.restored_revision,
             **({"last_write": exact_utc(made.written_ms)} if made.written_ms else {}),
+            **({"backup_end": exact_utc(end_ms)} if end_ms else {}),
             "revision": made.revision,
             "keys": made.keys,
             "digest": made.digest,

@@ -9,6 +9,7 @@ they decide, so its first reading fixes the history and the revision for all lat
 from __future__ import annotations
 
 import json
+import os
 import re
 import secrets
 import subprocess
@@ -277,13 +278,16 @@ class Restore(Refounding):
             self._restore(self._run_here, places, ["--id=1"], 0)
 
     def _run_here(self, *words: str) -> dict[str, Any]:
+        # The child imports what this process does, and no script of the operator that
+        # happens to be in the working directory.
+        paths = os.pathsep.join(map(os.path.abspath, sys.path))
         done = subprocess.run(
-            [sys.executable, "-m", "kvdb.cli", *words, "--json"],
+            [sys.executable, "-P", "-m", "kvdb.cli", *words, "--json"],
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
             errors="replace",
-            env=self._backup.environment,
+            env={**self._backup.environment, "PYTHONPATH": paths},
             check=False,
         )
         outcome = outcome_of(done.returncode, done.stdout, done.stderr)
@@ -324,8 +328,10 @@ class Restore(Refounding):
         if self._contents is not None:
             return made
         if self._revision is not None:
-            # Release 0.5.0 has no such field, but names the time in a remark.
-            written, revision = made.get("last_write"), self._revision
+            # A full backup does not record when its last write was.  Release 0.5.0 has
+            # neither field, but names the time in a remark.
+            written = made.get("last_write") or made.get("backup_end")
+            revision = self._revision
         elif "needed_options" in made:  # the files of etcd, which record no time
             written, revision = None, made["revision"] - step
         else:

@@ -127,6 +127,7 @@ def test_a_restore_says_when_the_backup_ends(tmp_path, cluster, options):
     result = restore(cluster.storage.url, tmp_path / "new", *options)
     assert json.loads(result.stdout)["restored_revision"] == 8
     assert "the backup ends at 2023-11-15T05:13:20.000Z" in result.stderr
+    assert json.loads(result.stdout)["backup_end"] == "2023-11-15T05:13:20.000Z"
 
 
 def test_options_that_do_not_fit(tmp_path, cluster):

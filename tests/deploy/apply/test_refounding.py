@@ -105,7 +105,7 @@ class Machine(simulated.Machine):
             if state.pop("is_continuous", False):
                 state["revision"] = int(words.get("--revision", state["revision"]))
                 state["restored_revision"] = state["revision"]
-                state["last_write"] = "2026-12-17T09:29:59.900Z"
+                state.setdefault("last_write", "2026-12-17T09:29:59.900Z")
             state["cluster_id"] = words.get("--cluster-token", "previewed")
             target = words["--data-dir"]
         elif "--yes" in words:
@@ -280,7 +280,15 @@ def test_a_backup_that_grows_is_restored_as_it_was_shown(site):
     assert served(site, "restored_revision") == [4] * 3
 
 
-def test_a_dry_run_reads_the_backup_here_if_no_machine_has_kvdb(bare):
+def test_a_continuous_backup_without_a_recorded_write_shows_its_end(site):
+    times = {"last_write": None, "backup_end": "2026-12-17T09:31:00.500Z"}
+    run = planned_restore(site, json.dumps(SAVED | times | {"is_continuous": True}))
+    assert run.compare(False)["backup"].time == "2026-12-17T09:31:00Z"
+
+
+def test_a_dry_run_reads_the_backup_here_if_no_machine_has_kvdb(bare, monkeypatch):
+    (bare.path / "click.py").write_text("raise SystemExit('a script of the operator')")
+    monkeypatch.chdir(bare.path)
     with tarfile.open(SAMPLES / "67e655b.tar.xz") as sample:
         whole = sample.extractfile("backup").read()
     bare.rollout()  # which writes the wheel
