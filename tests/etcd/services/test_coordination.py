@@ -125,6 +125,15 @@ def test_locks_are_taken_in_order(world: World) -> None:
     assert "session is expired" in error_of(held[2][0]).text
 
 
+def test_a_repeated_unlock_reports_the_current_revision(world: World) -> None:
+    locks, store = Locks(world.backend), world.database.store
+    lease = world.lease(1)
+    held = world.result(locks.lock(LockRequest(name=b"l", lease=lease), CALLER))
+    request, locked = UnlockRequest(key=held.key), store.revision
+    responses = [world.result(locks.unlock(request, CALLER)) for _ in range(2)]
+    assert [one.header.revision for one in responses] == [locked + 1, locked + 1]
+
+
 def test_a_cancelled_lock_gives_up_its_place(world: World) -> None:
     locks = Locks(world.backend)
     world.result(locks.lock(LockRequest(name=b"l", lease=world.lease(1)), CALLER))
