@@ -3,9 +3,10 @@ The table of endpoints: everything that the API offers.
 
 A row defines the method, the route in Klein's notation, the permission, the label in
 metrics, and the handler.  Klein's routes (`kvdb.rest.routes`), the `Allow` headers and
-the OpenAPI description are all made from the rows, so a new row needs only its prose in
+the OpenAPI description are all made from the rows, the last with the prose in
 `kvdb.rest.openapi.operations`.  docs/reference/http-api.md is generated from both, and
 the client library is checked against the table (tests/rest/test_endpoints.py).
+CONTRIBUTING.md lists what else a new row needs.
 
 Rules: a request that is not in the table is refused, and the reason is given only to
 clients with `admin`; permissions are checked for the decoded key, not for the path as
@@ -155,7 +156,8 @@ class Endpoint:
     @ivar scope: returns the keys for which the request needs READ or WRITE permission;
         by default, all keys.
     @ivar heeds: the supported headers among those that change a request's meaning, such
-        as If-Match.  The others are refused (`kvdb.http.checks`).
+        as If-Match.  The others are refused (`kvdb.http.checks`).  The default accepts
+        Idempotency-Key, which has no effect unless the handler puts it in its command.
     """
 
     method: str
