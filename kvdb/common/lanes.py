@@ -143,16 +143,22 @@ class Lane:
     def _serve_waiting(self) -> None:
         """Let postponed work continue, in order, until the lane's time is used up."""
         self._next_turn_call = None
-        self.measured = False
         waiting = self._waiting
-        if waiting:
-            self._start_measuring()
-        # Work that queues itself again gets its next slice in the next turn.
-        for _ in range(len(waiting)):
-            connection, _nothing = waiting.popitem(last=False)
-            connection.next_turn()
-            if not waiting or self.is_over():
-                break
+        self.measured = bool(waiting)
+        if not waiting:
+            return
+        self._deadline = self.clock.seconds() + self.seconds
+        try:
+            # Work that queues itself again gets its next slice in the next turn.
+            for _ in range(len(waiting)):
+                connection, _nothing = waiting.popitem(last=False)
+                connection.next_turn()
+                if not waiting or self.is_over():
+                    break
+        finally:
+            # Only now, so that the calls which the work has scheduled, such as sending
+            # its output, run before it produces more.
+            self._next_turn_call = self.clock.callLater(0, self._serve_waiting)
 
 
 @define(slots=True, eq=False)
