@@ -12,7 +12,7 @@ from kvdb.access.secrets import Hashed, parse_hashed
 from kvdb.common.key_range import with_prefix
 from kvdb.database import NoLeader, OutcomeUnknown
 from kvdb.health import Condition
-from kvdb.node.leases import leader_calls
+from kvdb.node import leader_calls
 from kvdb.queries.renewal_codec import CredentialKind, decode_request
 from kvdb.raft.messages import MessageType
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
