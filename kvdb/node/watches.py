@@ -164,13 +164,13 @@ class Turn:
         """
         return self._bytes > MAX_TOLD_BYTES_PER_TURN
 
-    def count(self, changes: Sequence[Change]) -> None:
+    def count(self, changes: int, size: int) -> None:
         """
-        Add `changes`, which one watch is receiving, to the number and bytes of the
-        changes delivered in this iteration of the event loop.
+        Add a number of `changes` that one watch is receiving, and their `size` in
+        bytes, to what was delivered in this iteration of the event loop.
         """
-        self._changes += len(changes)
-        self._bytes += sum(map(size_of, changes))
+        self._changes += changes
+        self._bytes += size
 
     def count_unsent(self) -> None:
         """
@@ -679,13 +679,15 @@ class Watches:
         events: Sequence[Event],
         numbers: Sequence[int],
         with_replaced: bool,
-    ) -> list[Change]:
+    ) -> tuple[list[Change], int]:
         """
-        Read the changes of the `events` with the indexes `numbers`.  Return none if
-        they are too large, or too slow to read, to be delivered at once.
+        Read the changes of the `events` with the indexes `numbers`, and return them
+        with their size in bytes.  Return none if they are too large, or too slow to
+        read, to be delivered at once.
         """
         if len(numbers) == 1:
-            return [self._change(revision, events[numbers[0]], with_replaced)]
+            change = self._change(revision, events[numbers[0]], with_replaced)
+            return [change], size_of(change)
         changes, size, seconds = [], 0, self.clock.seconds
         deadline = seconds() + MAX_WHOLE_SECONDS
         for number in numbers:
@@ -693,8 +695,8 @@ class Watches:
             changes.append(change)
             size += size_of(change)
             if size > MAX_WHOLE_BYTES or seconds() > deadline:
-                return []
-        return changes
+                return [], 0
+        return changes, size
 
     def _deliver(
         self, index: WatchIndex, revision: int, events: Sequence[Event], turn: Turn
@@ -721,7 +723,7 @@ class Watches:
         # so reading gets at least as much time as matching took.
         is_past, now = index is self._reading, self.clock.seconds()
         deadline = now + max(MAX_WHOLE_SECONDS, now - began)
-        made: dict[tuple[tuple[int, ...], bool], list[Change]] = {}
+        made: dict[tuple[tuple[int, ...], bool], tuple[list[Change], int]] = {}
         for watches, found in selected.values():
             numbers = tuple(found)
             for watch in watches:
@@ -738,20 +740,21 @@ class Watches:
                     watch.replaced_after, self.store.oldest_state
                 )
                 wanted = numbers, with_replaced
-                changes = made.get(wanted)
-                if changes is None:
+                read = made.get(wanted)
+                if read is None:
                     if is_past and made and self.clock.seconds() > deadline:
                         return False
                     # Shared by all that select the same, so that they are encoded once.
-                    changes = made[wanted] = self._changes(revision, events, *wanted)
-                    if not changes:
+                    read = made[wanted] = self._changes(revision, events, *wanted)
+                    if not read[0]:
                         turn.count_unsent()
+                changes, size = read
                 if not changes:
                     self._begin_delivery(watch, revision, (0,))
                     continue
                 watch.position = revision
                 self.told_events += len(changes)
-                turn.count(changes)
+                turn.count(len(changes), size)
                 watch.listener.changed(changes)
                 if watch.position < revision:  # the listener could not take them
                     self._wait_before(watch, revision)
@@ -988,16 +991,15 @@ class Watches:
         count, is_over = 0, time_limit(self.clock)  # the history may be on the disk
         past = self.store.event_parts(self._cursor, just_applied=True)
         for revision, events, _, parts in past:
-            if count >= SLICE_EVENTS or not self._reading.watches:
-                return revision - 1
-            if count and is_over():
-                return revision - 1
             if parts > 1:
                 self._past_search = self._begin_search(revision, parts)
                 return revision - 1
             count += len(events)
             if not self._deliver(self._reading, revision, events, turn):
                 return revision - 1
+            # Checked here, so that no entry is read and decoded only to be dropped.
+            if count >= SLICE_EVENTS or not self._reading.watches or is_over():
+                return revision
         return self.store.revision
 
 
