@@ -18,7 +18,9 @@ The events of the compacted revision stay, as in etcd, but the records that they
 replaced belong to the revision before, and go.
 
 Rules: the state and the changes of revision `compacted` can be read, but nothing older,
-even if it has not been swept yet; the size of the history is known without reading it.
+even if it has not been swept yet; the size of the history is known without reading it;
+`History.written` exceeds a mark by at least the bytes of the later events, and of the
+records and keys that they replaced, because a snapshot for etcd reserves space by it.
 """
 
 from __future__ import annotations
@@ -95,9 +97,7 @@ class KeyChange:
 def _prefix(key: bytes) -> bytes:
     # Escaped and terminated, so that keys keep their order and none is a prefix of
     # another.
-    if b"\0" in key:
-        key = key.replace(b"\0", b"\0\xff")
-    return b"v" + key + b"\0\x01"
+    return b"v" + key.replace(b"\0", b"\0\xff") + b"\0\x01"
 
 
 def history_key(key: bytes, revision: int) -> bytes:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import os
+import random
 import shutil
 import subprocess
 import tempfile
 from contextlib import closing
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 
@@ -21,8 +23,9 @@ from twisted.logger import capturedLogs, formatEvent
 from kvdb.access.guard import Guard
 from kvdb.access.rights import Principal
 from kvdb.access.rules import Access
+from kvdb.bolt.reader import BoltReader
 from kvdb.bolt.records import KEYS, META_BUCKET
-from kvdb.bolt.writer import BoltWriter, Bucket
+from kvdb.bolt.writer import BoltWriter, Bucket, Extent
 from kvdb.client.errors import Refused
 from kvdb.common.key_range import KeyRange
 from kvdb.common.lanes import Turns
@@ -35,8 +38,10 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.permissions import Permissions
 from kvdb.etcd.services.maintenance import Maintenance
-from kvdb.store.commands import Compact, Delete, GrantLease, Put
+from kvdb.store import history
+from kvdb.store.commands import AdvanceRevision, Compact, Delete, GrantLease, Put
 from kvdb.store.history import history_key
+from kvdb.store.releases import NEWEST
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from kvdb.transfer.backup_source import backup_source
 from kvdb.transfer.key_source import SourceKey
@@ -161,6 +166,53 @@ def test_it_needs_no_record_that_the_compacted_revision_replaced() -> None:
             SourceKey(b"changed", b"newer", False),
             SourceKey(b"kept", b"old", False),
         ]
+
+
+def random_history(seed: int) -> LocalDatabase:
+    """Puts and deletions of many sizes, with compactions and gaps in the revisions."""
+    rng, database = random.Random(seed), LocalDatabase()
+    store, lease = database.store, 2**63 - 1
+    database.write(NEWEST)
+    database.write(GrantLease(lease, 3600))
+    keys = [b"%02d" % number * rng.choice((1, 100)) for number in range(20)]
+    for _ in range(80):
+        kind, some = rng.random(), rng.sample(keys, rng.choice((1, 1, 8)))
+        if kind < 0.8:
+            value = bytes(rng.choice((0, 100, 2000)))
+            puts = [PutKey(key, value, lease * (seed % 2)) for key in some]
+            database.write(Transaction(success=puts))
+        elif kind < 0.96:
+            deletion = DeleteKeys(KeyRange(min(some), max(some) + b"\0"))
+            database.write(Transaction(success=[deletion]))
+        elif kind < 0.99:
+            database.write(Compact(rng.randint(1, store.revision)))
+            store.compact_slice(rng.randint(1, 100))
+        else:
+            database.write(AdvanceRevision(store.revision + 2 ** rng.randrange(50)))
+    return database
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_the_marks_of_the_history_bound_its_records(seed, monkeypatch) -> None:
+    """The file has the same records as if each had been read to measure it."""
+
+    def records(mark_bytes: int) -> list[tuple[bytes, bytes]]:
+        monkeypatch.setattr(history, "MARK_BYTES", mark_bytes)
+        extents.clear()
+        with closing(random_history(seed).open_etcd_snapshot()) as backup:
+            data = b"".join(backup.pieces)
+        pairs = list(BoltReader.open(BytesIO(data)).pairs(KEYS))
+        reserved, needed = max(extents, key=lambda one: one.size), Extent.of(pairs)
+        assert needed.count <= reserved.count <= needed.count + 1
+        assert needed.size <= reserved.size <= needed.size + 60 * reserved.count
+        return pairs
+
+    extents: list[Extent] = []
+    most_pages = Extent.most_pages
+    monkeypatch.setattr(
+        Extent, "most_pages", lambda one: extents.append(one) or most_pages(one)
+    )
+    assert records(1) == records(3000) == records(1 << 40)
 
 
 def test_it_can_be_imported(snapshot: bytes, database: LocalDatabase) -> None:

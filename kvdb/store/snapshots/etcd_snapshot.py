@@ -6,7 +6,10 @@ keys with the history that is not compacted, the leases, and the users and roles
 etcd keeps one record for each change, ordered by revision.  The history's events have
 that order, and each record is looked up as its event is read.  Records that are older
 than the history have no events, so their names are first sorted by revision
-(`kvdb.store.snapshots.name_sorter`), which takes 12 bytes more than each name.
+(`kvdb.store.snapshots.name_sorter`), which takes 13 bytes more than each name.
+
+The file begins with its length, so a first pass measures the records.  It scans the
+current ones, and computes the size of most replaced ones from that of the history.
 
 Rules: the file is generated while it is read, in pieces of a bounded size; all of it
 shows the store at one moment; it ends with the SHA-256 of everything before; it takes
@@ -20,6 +23,7 @@ import hashlib
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import islice
 from typing import Final
 
 from attrs import define, field
@@ -46,17 +50,24 @@ from kvdb.bolt.writer import BoltWriter, Bucket, Extent, Pairs
 from kvdb.former_names import keep_former_names
 from kvdb.store.access.accounts import AccountState
 from kvdb.store.codecs.command_codec import CommandType
-from kvdb.store.codecs.record_codec import RECORD, Event
+from kvdb.store.codecs.record_codec import EVENT, RECORD, Event
 from kvdb.store.engine.base import Engines, Lookup, Pair, View
 from kvdb.store.history import decode_entry, history_key
 from kvdb.store.leases import decode_lease
 from kvdb.store.snapshots.etcd_accounts import auth_pairs, role_pairs, user_pairs
 from kvdb.store.snapshots.name_sorter import NameSorter
+from kvdb.store.store_state import STATE_KEY, decode_state
 
 keep_former_names(__name__)
 
 STEP_RECORDS: Final = 32
-"""The most records that one step of writing a snapshot in etcd's format reads."""
+"""The most records that one step of writing a snapshot in etcd's format scans."""
+
+STEP_LOOKUPS: Final = 8
+"""
+The most records that one step of writing a snapshot in etcd's format looks up.  Each
+may wait for the disk, whereas a scan reads many records at once.
+"""
 
 STEP_BYTES: Final = 64 << 10
 """The bytes of records that end a step of writing a snapshot in etcd's format."""
@@ -69,9 +80,11 @@ a small store.
 """
 
 _KEY: Final = b"k"
+_REPLACED: Final = b"v"
 _END_OF_KEYS: Final = b"l"
 _AFTER_LEASES: Final = b"m"
 _U64: Final = struct.Struct(">Q")
+_SORTED: Final = struct.Struct(">Qc")  # a revision, `_KEY` or `_REPLACED`; then the key
 _DELETION_MARK: Final = b"t"
 _LONGEST_KEY: Final = REVISION.size + len(_DELETION_MARK)  # in etcd's bucket `key`
 
@@ -141,46 +154,97 @@ class EtcdSnapshot:
         Measure the records of etcd's bucket `key`, and sort the names of those that are
         older than the history.
         """
-        start = self.history_start
-        for records in _steps(self._unordered()):
-            size = 0
-            for key, data in records:
-                if not data:
-                    size += _LONGEST_KEY + most_field_bytes(len(key), 0, 0, 0, 0)
-                    continue
-                create, revision, version, lease = RECORD.unpack_from(data)
-                length = len(key) + len(data) - RECORD.size
-                size += _LONGEST_KEY
-                size += most_field_bytes(length, create, revision, version, lease)
-                if revision <= start:
-                    self._order.add(_U64.pack(revision) + key)
-            yield Extent(len(records), size, _LONGEST_KEY)
+        current = self._view.scan(_KEY, _END_OF_KEYS)
+        for records in _steps((name[1:], data) for name, data in current):
+            yield self._measure_records(records, _KEY)
+        yield from self._measure_history()
         yield Extent(1, _LONGEST_KEY, _LONGEST_KEY)  # the last record of `_changes`
         for _ in self._order.finish():
             yield Extent()
 
-    def _unordered(self) -> Iterator[Pair | None]:
+    def _measure_records(self, records: Pairs, kind: bytes) -> Extent:
         """
-        Yield the keys and records of `_changes` in the order that is quickest to read,
-        and None for each event that has replaced no record.
-        """
-        for name, data in self._view.scan(_KEY, _END_OF_KEYS):
-            yield name[1:], data
-        # A scan of the replaced records could step over all swept ones in one call.
-        for revision, event in self._events():
-            if event.operation is not CommandType.PUT:
-                yield event.key, b""
-            if event.previous and revision > self.compacted:
-                yield event.key, self._record(event.key, event.previous)
-            else:
-                yield None
+        Measure keys with their records, which are empty for deletions.
 
-    def _events(self) -> Iterator[tuple[int, Event]]:
-        """Yield each event of the history after its revision, in order."""
-        start = self.history_start
-        for name, data in self._view.scan(b"h" + _U64.pack(start + 1), b"i"):
+        @param kind: `_KEY` for current records, and `_REPLACED` for replaced ones.
+        """
+        size = len(records) * _LONGEST_KEY
+        for key, data in records:
+            if not data:
+                size += most_field_bytes(len(key), 0, 0, 0, 0)
+                continue
+            create, revision, version, lease = RECORD.unpack_from(data)
+            length = len(key) + len(data) - RECORD.size
+            size += most_field_bytes(length, create, revision, version, lease)
+            if revision <= self.history_start:
+                self._order.add(_SORTED.pack(revision, kind) + key)
+        return Extent(len(records), size, _LONGEST_KEY)
+
+    def _measure_history(self) -> Iterator[Extent]:
+        """
+        Measure the deletions and the replaced records.  The latter are read only up to
+        the history's first mark, from which on the store has counted their bytes.
+        """
+        marked: int = 0
+        mark: bytes | None = None
+
+        # A scan of the marks or the replaced records could step over all swept history
+        # in one call.
+        def reads() -> Iterator[Pair | None]:
+            nonlocal marked, mark
+            for revision, event in self._events(self.history_start):
+                is_kept = revision > self.compacted
+                if is_kept and not event.joins:
+                    marked = revision - 1
+                    if mark := self._lookup.get(b"b" + _U64.pack(marked)):
+                        return
+                if event.operation is not CommandType.PUT:
+                    yield event.key, b""
+                if is_kept and event.previous:
+                    yield event.key, self._record(event.key, event.previous)
+                else:
+                    yield None
+
+        for records in _steps(reads(), STEP_LOOKUPS):
+            yield self._measure_records(records, _REPLACED)
+        if mark:
+            yield from self._measure_after_mark(marked, _U64.unpack(mark)[0])
+
+    def _measure_after_mark(self, marked: int, mark: int) -> Iterator[Extent]:
+        """
+        Measure the deletions and the replaced records after the revision `marked`,
+        without reading the records.  Their leases and versions stay unknown, so each
+        gets about 20 bytes more than it needs.
+
+        @param mark: the bytes of history that were written up to `marked`.
+        """
+        state = self._lookup.get(STATE_KEY)
+        assert state, "a store with a history has no state"
+        *_, written = decode_state(state)
+        size, replaced = written - mark, 0
+        events = self._events(marked)
+        while step := list(islice(events, STEP_RECORDS)):
+            deletions = []
+            for _, event in step:
+                size -= EVENT.size + len(event.key)
+                if event.operation is not CommandType.PUT:
+                    deletions.append((event.key, b""))
+                    size -= len(event.key)
+                if previous := event.previous:
+                    replaced += 1
+                    if previous <= self.history_start:
+                        self._order.add(_SORTED.pack(previous, _REPLACED) + event.key)
+            yield self._measure_records(deletions, _REPLACED)
+        size -= replaced * RECORD.size  # which leaves the keys and values
+        highest = self.revision
+        fields = most_field_bytes(size, highest, highest, highest, lease=1) - size
+        yield Extent(replaced, size + replaced * (_LONGEST_KEY + fields), _LONGEST_KEY)
+
+    def _events(self, after: int) -> Iterator[tuple[int, Event]]:
+        """Yield each event above the revision `after` with its revision, in order."""
+        for name, data in self._view.scan(b"h" + _U64.pack(after + 1), b"i"):
             for revision, events in decode_entry(name, data):
-                if revision > start:
+                if revision > after:
                     for event in events:
                         yield revision, event
 
@@ -191,21 +255,26 @@ class EtcdSnapshot:
         revision, its key, and its record, which is empty for a deletion.
         """
         for name in self._order.names():
-            revision, key = _U64.unpack_from(name)[0], name[_U64.size :]
-            yield revision, key, self._record(key, revision)
+            revision, kind = _SORTED.unpack_from(name)
+            key = name[_SORTED.size :]
+            yield revision, key, self._record(key, revision, kind)
         newest = max(self.compacted, 1)
-        for newest, event in self._events():
+        for newest, event in self._events(self.history_start):
             is_put = event.operation is CommandType.PUT
             yield newest, event.key, self._record(event.key, newest) if is_put else b""
         if newest < self.revision:
             # etcd takes its revision from its last record, and ignores this deletion.
             yield self.revision, b"", b""
 
-    def _record(self, key: bytes, revision: int) -> bytes:
-        """The record that `key` got at `revision`, whether or not it still has it."""
+    def _record(self, key: bytes, revision: int, kind: bytes = _REPLACED) -> bytes:
+        """
+        The record that `key` got at `revision`, whether or not it still has it.
+
+        @param kind: `_KEY` if the record is known to be the current one.
+        """
         # The history comes first, because finding nothing is the quickest read.
         get = self._lookup.get
-        data = get(history_key(key, revision)) or get(_KEY + key)
+        data = (kind != _KEY and get(history_key(key, revision))) or get(_KEY + key)
         assert data and RECORD.unpack_from(data)[1] == revision, (
             f"the record of revision {revision} was swept too early"
         )
@@ -222,7 +291,9 @@ class EtcdSnapshot:
 
     def _bucket(self, name: bytes) -> Bucket:
         if name == KEYS:
-            return Bucket(name, self._measure, lambda: _steps(self._keys()))
+            return Bucket(
+                name, self._measure, lambda: _steps(self._keys(), STEP_LOOKUPS)
+            )
         sources: dict[bytes, Callable[[], Iterator[Pair]]] = {
             AUTH_BUCKET: partial(auth_pairs, self._accounts),
             ROLES_BUCKET: partial(role_pairs, self._view),
@@ -246,8 +317,11 @@ class EtcdSnapshot:
             yield key[1:], encode_lease(lease_id, decode_lease(lease_id, data).ttl)
 
 
-def _steps(reads: Iterable[Pair | None]) -> Iterator[Pairs]:
-    """Group keys and values into short steps.  None is a read without a result."""
+def _steps(reads: Iterable[Pair | None], most: int = STEP_RECORDS) -> Iterator[Pairs]:
+    """
+    Group keys and values into steps of at most `most` reads.  None is a read without a
+    result.
+    """
     step: list[Pair] = []
     count = size = 0
     for pair in reads:
@@ -255,7 +329,7 @@ def _steps(reads: Iterable[Pair | None]) -> Iterator[Pairs]:
         if pair is not None:
             step.append(pair)
             size += len(pair[1])
-        if count >= STEP_RECORDS or size >= STEP_BYTES:
+        if count >= most or size >= STEP_BYTES:
             yield step
             step, count, size = [], 0, 0
     yield step
