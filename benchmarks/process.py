@@ -113,10 +113,14 @@ class Usage:
         )
 
 
-def _fields(path: Path) -> dict[str, int]:
-    """The lines `name: number ...` of a file of /proc."""
+def status_of(pid: int) -> dict[str, int]:
+    """
+    The numbers in the file `status` of a process, by their names.
+
+    @raise OSError: there is no such process.
+    """
     found: dict[str, int] = {}
-    for line in path.read_text().splitlines():
+    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         name, _, rest = line.partition(":")
         words = rest.split()
         if words and words[0].isdigit():
@@ -131,7 +135,7 @@ def usage_of(pid: int) -> Usage:
     place = Path(f"/proc/{pid}")
     try:
         stat = (place / "stat").read_text().rpartition(")")[2].split()
-        memory = _fields(place / "status")
+        memory = status_of(pid)
     except OSError as error:
         raise Failed(f"process {pid} cannot be inspected: {error}") from error
     return Usage(

@@ -30,6 +30,7 @@ from benchmarks.rounds import (
 )
 from benchmarks.slow.cells import Outcome
 from benchmarks.slow.client import Call
+from benchmarks.slow.timing import LABELS
 
 OURS: Final = "kvdb"
 OURS_OVER_GRPC: Final = "kvdb-grpc"
@@ -93,6 +94,8 @@ def tables(results: Results, goals: Sequence[Goal] = ()) -> list[Table]:
         found.append(_waits(results.timings))
     if outcomes := [one for one in results.outcomes if one.problem is None]:
         found.append(_outcomes(outcomes))
+    if (latencies := _latencies(outcomes)).rows:
+        found.append(latencies)
     problems = _problems(results)
     if problems.rows:
         found.append(problems)
@@ -312,6 +315,19 @@ def _waits(timings: list[Timing]) -> Table:
             row = [one.piece, one.system, f"{waits.puts:,}", f"{waits.failed:,}"]
             taken = (waits.latency.p50, waits.latency.p99, waits.latency.max)
             table.rows.append([*row, *(_number(each / 1000) for each in taken)])
+    return table
+
+
+def _latencies(outcomes: list[Outcome]) -> Table:
+    table = Table(
+        "slow: latency of one request at a time",
+        ["cell", "request", "system", "median ms", "99% ms"],
+    )
+    for label in LABELS:
+        for one in outcomes:
+            if latency := one.latencies.get(label):
+                taken = (_number(each / 1000) for each in (latency.p50, latency.p99))
+                table.rows.append([one.cell, label, one.system, *taken])
     return table
 
 

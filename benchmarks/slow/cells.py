@@ -22,12 +22,15 @@ class Cell:
     @ivar bits_per_second: the bandwidth of each direction of the link between two
         members; None for no limit.  With a limit, the load includes large values.
     @ivar round_trip_seconds: the time that is added to a round trip between members.
+    @ivar is_timed: whether the cell compares latencies of a few milliseconds.  It then
+        has the machine to itself, and sends one request at a time.
     """
 
     name: str
     sync_seconds: float = 0.0
     bits_per_second: int | None = None
     round_trip_seconds: float = 0.0
+    is_timed: bool = False
 
     @property
     def has_slow_links(self) -> bool:
@@ -45,6 +48,7 @@ CELLS: Final = {
         Cell("link-10mbit", bits_per_second=10_000_000),
         Cell("link-2mbit", bits_per_second=2_000_000),
         Cell("rtt-300ms", round_trip_seconds=0.3),
+        Cell("zones", sync_seconds=0.002, round_trip_seconds=0.002, is_timed=True),
     )
 }
 """The cells by the names that `--cells` accepts."""

@@ -82,13 +82,13 @@ class Client:
         for channel in self._channels:
             channel.close()
 
-    def grant_leases(self) -> None:
+    def grant_leases(self, seconds: int = LEASE_SECONDS) -> None:
         """
-        Grant one lease through each member.
+        Grant one lease with a TTL of `seconds` through each member.
 
         @raise Failed: a lease was not granted.
         """
-        request = messages.LeaseGrantRequest(TTL=LEASE_SECONDS)
+        request = messages.LeaseGrantRequest(TTL=seconds)
         for index in range(len(self._channels)):
             future = self._start(index, "Lease/LeaseGrant", request)
             if error := future.exception():

@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import selectors
 import socket
 import struct
 import threading
@@ -31,6 +32,7 @@ from typing import Final
 
 from attrs import define
 
+from benchmarks.latency import Histogram
 from benchmarks.process import LOOPBACK, Failed
 
 QUEUE_SECONDS: Final = 0.01
@@ -89,6 +91,7 @@ class Relay:
     The links of one cluster, as a context manager.  They are fast until `slow_down`.
 
     @param pids: returns the process ids of the members, by their numbers.
+    @ivar lateness: the microseconds by which deliveries were late since `slow_down`.
     """
 
     def __init__(self, pids: Callable[[], Mapping[int, int]]) -> None:
@@ -97,9 +100,11 @@ class Relay:
         self._delay_seconds = 0.0
         self._distant: int | None = None
         self._longest_stall = 0.0
+        self.lateness = Histogram()
         self._links: dict[tuple[int, int], Link] = defaultdict(Link)
         self._tasks: set[asyncio.Task[None]] = set()
-        self._loop = asyncio.new_event_loop()
+        # epoll would round each wait up to whole milliseconds.
+        self._loop = asyncio.SelectorEventLoop(selectors.SelectSelector())
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
 
     def __enter__(self) -> Relay:
@@ -134,6 +139,7 @@ class Relay:
         @param only: if given, only the links of this member get the round trip.
         """
         self._distant = only
+        self.lateness = Histogram()
         self._bits_per_second = bits_per_second
         self._delay_seconds = round_trip_seconds / 2
         self._loop.call_soon_threadsafe(self._spawn, self._watch_for_stalls())
@@ -219,6 +225,7 @@ class Relay:
             if not data:
                 receiver.shutdown(socket.SHUT_WR)
                 return
+            self.lateness.add(round((self._loop.time() - due_at) * 1e6))
             await self._loop.sock_sendall(receiver, data)
 
 

@@ -1,8 +1,12 @@
 """
-Makes the syncs of running processes slow, with strace's fault injection.
+Makes the syncs of processes slow, with strace's fault injection.
 
 A preloaded library would be cheaper, but Go programs such as etcd make their system
 calls without the C library.
+
+strace stops a process to which it has attached at every system call, which is too slow
+for latencies of milliseconds.  `slow_syncs_prefix` avoids that, but must start the
+process.
 """
 
 from __future__ import annotations
@@ -15,9 +19,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from benchmarks.process import Process, until
+from benchmarks.process import Failed, Process, status_of, until
 
 SYNC_CALLS: Final = "fsync,fdatasync"
+
+_THREAD_START_CALLS: Final = "set_robust_list,sigaltstack"
+"""
+System calls that each new thread of the C library or of Go makes.  Despite its filter,
+strace stops a thread at every call until the thread has made one that is traced.
+"""
 
 
 def absence() -> str | None:
@@ -25,6 +35,20 @@ def absence() -> str | None:
     if shutil.which("strace") is None:
         return "there is no strace on PATH: apt-get install strace"
     return None
+
+
+def slow_syncs_prefix(seconds: float) -> list[str]:
+    """
+    The words to put before a command so that each of its syncs takes `seconds` longer.
+    A seccomp filter lets its other system calls pass, and it keeps its process id.
+    """
+    options = _options(seconds, f"{SYNC_CALLS},{_THREAD_START_CALLS}")
+    return ["strace", "-D", "--seccomp-bpf", *options]
+
+
+def _options(seconds: float, traced: str) -> list[str]:
+    delay = f"inject={SYNC_CALLS}:delay_enter={round(seconds * 1e6)}"
+    return ["-f", "-o", os.devnull, "-e", f"trace={traced}", "-e", delay]
 
 
 @contextlib.contextmanager
@@ -35,9 +59,7 @@ def slow_syncs(process: Process, seconds: float) -> Iterator[None]:
     @raise Failed: strace could not attach to the process, or ended too early.
     """
     pid = process.running.pid
-    command = ["strace", "-f", "-p", str(pid), "-o", os.devnull]
-    command += ["-e", f"trace={SYNC_CALLS}"]
-    command += ["-e", f"inject={SYNC_CALLS}:delay_enter={round(seconds * 1e6)}"]
+    command = ["strace", "-p", str(pid), *_options(seconds, SYNC_CALLS)]
     log = process.log.with_suffix(".strace")
     tracer = Process(f"strace of {process.name}", command, process.directory, log)
 
@@ -58,6 +80,20 @@ def slow_syncs(process: Process, seconds: float) -> Iterator[None]:
             tracer.wait()
         finally:
             tracer.kill()
+
+
+def require_filtered(process: Process) -> None:
+    """
+    Check that `process`, which `slow_syncs_prefix` has started, has a tracer and one
+    more seccomp filter than this process.
+
+    @raise Failed: its syncs are fast, or all of its system calls are slow.
+    """
+    ours, its = (status_of(pid) for pid in (os.getpid(), process.running.pid))
+    if not its.get("TracerPid"):
+        raise Failed(f"strace does not trace {process.name}")
+    if its.get("Seccomp_filters", 0) <= ours.get("Seccomp_filters", 0):
+        raise Failed(f"strace has set no seccomp filter in {process.name}")
 
 
 def _is_traced(pid: int, tracer_pid: int) -> bool:

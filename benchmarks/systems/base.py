@@ -148,11 +148,13 @@ class HttpCluster(System):
     """
     @ivar members: ordered by number.
     @ivar relay: carries the traffic between members; None for direct connections.
+    @ivar command_prefix: words that precede the command of each member.
     """
 
     dialect: ClassVar[Dialect]
     members: list[Member] = field(factory=list, init=False)
     relay: Relay | None = field(default=None, kw_only=True)
+    command_prefix: list[str] = field(factory=list, kw_only=True)
 
     @classmethod
     def absence(cls, goload: Goload) -> str | None:
@@ -183,6 +185,7 @@ class HttpCluster(System):
     def add_member(self, number: int, port: int, process: Process) -> None:
         """Add a member that serves clients on `port`."""
         tls = self.certificates.client_context() if self.certificates else None
+        process.command = [*self.command_prefix, *process.command]
         self.members.append(Member(number, f"{LOOPBACK}:{port}", process, tls))
 
     @abstractmethod

@@ -22,6 +22,7 @@ from benchmarks.slow import links, syncs
 from benchmarks.slow.cells import Outcome
 from benchmarks.slow.client import LARGE_PUT_STEPS, Call, calls_at, error_of
 from benchmarks.slow.links import Link, Relay
+from benchmarks.slow.timing import LABELS
 from kvdb.etcd.messages import LeaseKeepAliveResponse
 from tests.benchmarks.command import benchmarks
 
@@ -113,6 +114,54 @@ def test_syncs_are_slowed_down_and_the_process_outlives_strace(tmp_path):
         process.kill()
 
 
+COUNTED_STOPS = """
+import os, resource, sys, threading, time
+def count():
+    before = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
+    for _ in range(1000):
+        os.getppid()
+    print(resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw - before)
+thread = threading.Thread(target=count)
+thread.start()
+thread.join()
+began = time.monotonic()
+os.fdatasync(os.open("file", os.O_CREAT | os.O_WRONLY))
+print(time.monotonic() - began, os.getpid(), flush=True)
+sys.stdin.readline()
+"""
+
+
+@needs_strace
+def test_a_process_that_strace_starts_is_stopped_only_at_its_syncs(tmp_path):
+    command = [*syncs.slow_syncs_prefix(0.1), sys.executable, "-c", COUNTED_STOPS]
+    process = Process("writer", command, tmp_path, tmp_path / "log", talks=True)
+    process.start()
+    try:
+        # Each stop is a context switch, and a traced call would have two.
+        assert int(process.running.stdout.readline()) < 100
+        seconds, pid = process.running.stdout.readline().split()
+        assert float(seconds) >= 0.1
+        assert int(pid) == process.running.pid
+        syncs.require_filtered(process)
+    finally:
+        process.kill()
+
+
+@needs_strace
+def test_a_process_without_the_filter_invalidates_the_measurement(tmp_path):
+    command = [sys.executable, "-c", TIMED_SYNC]
+    process = Process("writer", command, tmp_path, tmp_path / "log", talks=True)
+    process.start()
+    try:
+        process.running.stdout.readline()
+        with pytest.raises(Failed, match="does not trace"):
+            syncs.require_filtered(process)
+        with syncs.slow_syncs(process, 0.1), pytest.raises(Failed, match="no seccomp"):
+            syncs.require_filtered(process)
+    finally:
+        process.kill()
+
+
 def test_a_missing_strace_is_reported_with_its_package(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     assert "apt-get install strace" in syncs.absence()
@@ -172,3 +221,21 @@ def test_real_members_reach_each_other_only_through_the_relay(tmp_path):
     (outcome,) = json.loads((tmp_path / "results.json").read_text())["outcomes"]
     assert outcome["requests"] == 9
     assert outcome["latencies"]["put"]["p50"] >= 300_000
+
+
+@pytest.mark.slow
+@needs_strace
+def test_the_latencies_in_three_zones_include_round_trips_and_syncs(tmp_path):
+    done = benchmarks(
+        *("--suites", "slow", "--systems", "kvdb-grpc", "--cells", "zones"),
+        *("--slow-seconds", "1", "--output", str(tmp_path)),
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    (outcome,) = json.loads((tmp_path / "results.json").read_text())["outcomes"]
+    assert outcome["errors"] == {}
+    # A write waits for a round trip and a sync, and a follower adds a round trip.
+    for label, least_ms in zip(LABELS, (4, 6, 2, 2, 8, 12), strict=True):
+        assert outcome["latencies"][label]["p50"] >= 1000 * least_ms
+    text = (tmp_path / "results.md").read_text()
+    assert "| zones | lock and unlock at a follower | kvdb-grpc |" in text
+    assert "the relay was late by" in text
