@@ -273,6 +273,23 @@ def test_an_export_does_not_seek_single_records(restore, tmp_path, monkeypatch):
     assert not sought
 
 
+def test_the_marks_of_a_restored_history_suffice_for_an_export(restored, monkeypatch):
+    """The export reserves its pages by them, and fails if they count too little."""
+    monkeypatch.setattr("kvdb.store.history.MARK_BYTES", 1)
+    monkeypatch.setattr(etcd_keys, "EVENT_RECORD_BYTES", 1)
+    long = bytes(50_000)
+    revisions = [
+        [(b"a", long), (b"b", long)],
+        [(b"a", None), (b"b", None), (b"a", long)],
+        [(b"c", long), (b"c", None)],
+        [(b"a", b""), (b"a", None)],
+    ]
+    store, _ = restored(snapshot(key=changes(*revisions * 5), meta=compacted(3)))
+    with closing(store.open_etcd_snapshot(lambda: 1 << 30)) as export:
+        data = b"".join(export.pieces())
+    assert data.count(long) == 13
+
+
 def test_compaction_removes_all_of_the_history(restored):
     store, _ = restored(snapshot(key=SOME, meta=compacted(50)))
     apply_now(store, Put(b"new", b""), 1, 5)
