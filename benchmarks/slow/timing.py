@@ -2,7 +2,7 @@
 The client of the cells that compare latencies: it sends one request at a time.
 
 Rules: the leader's and the followers' latencies are kept apart, because a follower's
-have one more round trip, and the median of both together would describe neither.
+may have one more round trip, and their joint median would describe neither.
 """
 
 from __future__ import annotations

@@ -233,7 +233,7 @@ def test_the_latencies_in_three_zones_include_round_trips_and_syncs(tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
     (outcome,) = json.loads((tmp_path / "results.json").read_text())["outcomes"]
     assert outcome["errors"] == {}
-    # A write waits for a round trip and a sync, and a follower adds a round trip.
+    # A write waits for a round trip and a sync, and at a follower for a second trip.
     for label, least_ms in zip(LABELS, (4, 6, 2, 2, 8, 12), strict=True):
         assert outcome["latencies"][label]["p50"] >= 1000 * least_ms
     text = (tmp_path / "results.md").read_text()
