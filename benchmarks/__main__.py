@@ -1,9 +1,9 @@
 """
 Command line of the benchmarks; see `benchmarks`.
 
-The exit status is 0 if all measurements are valid, 1 if not, 2 if the run could not
-start, and 130 after Ctrl-C, which still writes the results so far.  A missed goal does
-not change the status.
+The exit status is 1 if a measurement is invalid or kvdb is clearly slower than the
+installation in `--baseline`, 2 if the run could not start, and 130 after Ctrl-C, which
+still writes the results so far.  A missed goal does not change the status.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from benchmarks.cliffs.suite import cliffs
 from benchmarks.comparison import http, renewals, small_pages, tls
 from benchmarks.counts import counts
 from benchmarks.footprint import memory
-from benchmarks.goals import goals
+from benchmarks.goals import clear_losses, goals, summary
 from benchmarks.goload import Goload
 from benchmarks.http_costs import http_costs
 from benchmarks.load import MAX_KEYS, Skew
@@ -304,11 +304,16 @@ def main(arguments: list[str] | None = None) -> int:
     console.print(f"in {settings.output}: results.json, results.md", markup=False)
     if not complete:
         return 130
+    if judged:
+        console.print(f"result: goals: {summary(judged)}", markup=False)
+    losses = clear_losses(run.results)
+    for loss in losses:
+        console.print(f"error: a clear loss: {loss}", markup=False)
     valid = all(m.valid for m in run.results.measurements)
     valid &= all(cost.value is not None for cost in run.results.costs)
     valid &= all(outcome.problem is None for outcome in run.results.outcomes)
     valid &= all(timing.failure is None for timing in run.results.timings)
-    return 0 if valid else 1
+    return 0 if valid and not losses else 1
 
 
 def _as_text(settings: Settings) -> dict[str, object]:

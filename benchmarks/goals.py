@@ -7,7 +7,8 @@ the machine.  A run has the goals of the suites that it included.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import statistics
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from attrs import frozen
@@ -22,6 +23,7 @@ from benchmarks.rounds import (
     median_cost,
     of,
     ratio,
+    ratios_by_round,
 )
 from benchmarks.settings import Settings
 from benchmarks.slow import cells
@@ -54,6 +56,17 @@ EXTRA_FAILURES: Final = 0.0
 
 BASELINE_RATE: Final = 1.0
 """The least rate of any load, divided by that of the installation in `--baseline`."""
+
+CLEAR_LOSS_OF_LOAD: Final = 0.85
+"""A load is clearly slower than in the baseline if it is below this share of its rate
+in every round.  Single rounds of equal installations differ by more than that."""
+
+CLEAR_LOSS_OF_MEAN: Final = 0.93
+"""All loads together are clearly slower than in the baseline if the geometric mean of
+their ratios is below this."""
+
+LEAST_ROUNDS: Final = 3
+"""The fewest paired rounds from which a load is judged against the baseline."""
 
 
 @frozen(slots=True)
@@ -92,6 +105,28 @@ def goals(results: Results, settings: Settings) -> list[Goal]:
         *_failures(results, settings),
         *_against_baseline(results),
     ]
+
+
+def summary(judged: Sequence[Goal]) -> str:
+    """Say how many of the goals `judged` are met."""
+    return f"{sum(goal.verdict == 'met' for goal in judged)} of {len(judged)} met"
+
+
+def clear_losses(results: Results) -> list[str]:
+    """Describe each loss against the baseline that is too large to be noise."""
+    losses, medians = [], []
+    for measured in _points(results):
+        suite, label = measured[0].suite, measured[0].point.label
+        for ours, baseline in BASELINES.items():
+            paired = of(measured, ours, label), of(measured, baseline, label)
+            ratios = ratios_by_round(*paired)
+            if len(ratios) >= LEAST_ROUNDS:
+                medians.append(statistics.median(ratios))
+                if max(ratios) < CLEAR_LOSS_OF_LOAD:
+                    losses.append(f"{suite}: {label}: {medians[-1]:.2f} of {baseline}")
+    if medians and (mean := statistics.geometric_mean(medians)) < CLEAR_LOSS_OF_MEAN:
+        losses.append(f"all loads: {mean:.2f} of the baseline")
+    return losses
 
 
 def _points(results: Results) -> list[list[Measurement]]:

@@ -16,7 +16,7 @@ from rich.console import Console
 from rich.table import Table as RichTable
 
 from benchmarks.cliffs.pieces import Timing, mean_multiple, multiple
-from benchmarks.goals import Goal
+from benchmarks.goals import Goal, summary
 from benchmarks.rounds import (
     Cost,
     Measurement,
@@ -105,9 +105,8 @@ def tables(results: Results, goals: Sequence[Goal] = ()) -> list[Table]:
 
 
 def _goals(goals: Sequence[Goal]) -> Table:
-    met = sum(goal.verdict == "met" for goal in goals)
     columns = ["figure", "measured", "goal", "verdict"]
-    table = Table(f"goals: {met} of {len(goals)} met", columns)
+    table = Table(f"goals: {summary(goals)}", columns)
     for goal in goals:
         bound = f"{'at most' if goal.is_upper_bound else 'at least'} {goal.bound:g}"
         table.rows.append([goal.what, _number(goal.measured), bound, goal.verdict])

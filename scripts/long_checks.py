@@ -7,7 +7,8 @@ Record the long checks that pass, and name those that a release still needs.
 SIZE is the value of the variable of make that sets how much the check does.  A run is
 recorded in `RECORDS` if it has the full size, skips nothing essential, and passes.  The
 record is valid while the source has the fingerprint that it had when the run began, and
-until a run of the full size fails.
+until a run of the full size fails.  It keeps the lines that the check has printed
+after "result:".
 """
 
 from __future__ import annotations
@@ -60,8 +61,9 @@ def _without_paths(size: str) -> str:
 
 
 def _is_whole_preset(options: str) -> bool:
-    """Whether `options` select the preset `performance`, and leave its sizes alone."""
-    return _without_paths(options).replace("=", " ") == "--preset performance"
+    """Whether `options` select all of the preset `performance`, and a baseline."""
+    is_whole = _without_paths(options).replace("=", " ") == "--preset performance"
+    return is_whole and "--baseline" in options
 
 
 CHECKS: Final = {
@@ -78,7 +80,9 @@ CHECKS: Final = {
     "containers": Check("make containers", lambda only: not only),
     # The README has no figure from the suite "slow".
     "bench": Check(
-        'make bench BENCH="--preset performance"', _is_whole_preset, may_skip="slow: "
+        'make bench BENCH="--preset performance --baseline VENV"',
+        _is_whole_preset,
+        may_skip="slow: ",
     ),
 }
 
@@ -159,9 +163,9 @@ def record(root: Path, name: str, result: dict[str, object] | None) -> None:
         file.write(json.dumps(kept, indent=2) + "\n")
 
 
-def _watch(command: list[str]) -> tuple[int, list[str]]:
-    """Run `command`, and return its exit status and the parts that it has skipped."""
-    skipped = []
+def _watch(command: list[str]) -> tuple[int, list[str], list[str]]:
+    """Run `command`; return its exit status, the parts it skipped, and its results."""
+    said: dict[bytes, list[str]] = {b"skipped": [], b"result": []}
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         # A check cleans up when it is interrupted, so wait for it.  The terminal sends
         # SIGINT to the check too.
@@ -171,9 +175,9 @@ def _watch(command: list[str]) -> tuple[int, list[str]]:
         for line in process.stdout:
             sys.stdout.buffer.write(line)
             sys.stdout.buffer.flush()
-            if found := re.match(rb" *skipped: (.*)", line):
-                skipped.append(found[1].decode(errors="replace"))
-    return process.returncode, skipped
+            if found := re.match(rb" *(skipped|result): (.*)", line):
+                said[found[1]].append(found[2].decode(errors="replace"))
+    return process.returncode, said[b"skipped"], said[b"result"]
 
 
 def run(root: Path, name: str, size: str, command: list[str]) -> int:
@@ -182,7 +186,7 @@ def run(root: Path, name: str, size: str, command: list[str]) -> int:
     if not check.is_full(size.strip()):
         os.execvp(command[0], command)
     commit, source = commit_of(root), fingerprint(root)
-    status, skipped = _watch(command)
+    status, skipped, results = _watch(command)
     if status:
         # A random search that has passed once may have found a fault this time.
         record(root, name, None)
@@ -198,7 +202,7 @@ def run(root: Path, name: str, size: str, command: list[str]) -> int:
         "date": today,
         "source": source,
     }
-    record(root, name, {**result, "skipped": skipped})
+    record(root, name, {**result, "skipped": skipped, "results": results})
     print(f"Recorded in {RECORDS}: {name} has passed on {commit}.")
     return 0
 
@@ -213,9 +217,9 @@ def report(root: Path) -> int:
         last = records.get(name)
         passed = f"passed on {last['commit']}, {last['date']}" if last else "no record"
         if last and last["source"] == source:
-            print(f"{check.command}: {passed}")
+            print("; ".join([f"{check.command}: {passed}", *last.get("results", ())]))
         else:
-            stale.append(f"    {check.command:<42}# {'last ' if last else ''}{passed}")
+            stale.append(f"    {check.command:<41} # {'last ' if last else ''}{passed}")
     if stale:
         print("These long checks have not passed since the source last changed:")
         print("\n".join(stale))

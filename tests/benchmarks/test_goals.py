@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 
 import pytest
+from attrs import evolve
 
 from benchmarks import counts, footprint, http_costs, report
 from benchmarks.__main__ import parse
-from benchmarks.goals import goals
+from benchmarks.goals import clear_losses, goals
 from benchmarks.goload import Goload
 from benchmarks.latency import Latency
 from benchmarks.load import Figures, Kind, Load
@@ -115,6 +116,25 @@ def test_rates_are_compared_with_the_baseline():
     assert verdicts(results, "--suites", "http") == [
         ("http: put: rate / baseline", 0.9, "missed")
     ]
+
+
+@pytest.mark.parametrize(
+    ("puts", "gets", "losses"),
+    [
+        ([70, 100, 104], [95, 130, 100], []),
+        ([80, 84, 70], [130, 120, 140], ["http: put: 0.80 of baseline"]),
+        ([90, 90, 101], [92, 86, 90], ["all loads: 0.90 of the baseline"]),
+        ([50], [50], []),
+    ],
+)
+def test_only_a_clear_loss_against_the_baseline_counts(puts, gets, losses):
+    measured = [
+        evolve(one, round=number)
+        for kind, ours in ((Kind.PUT, puts), (Kind.GET, gets))
+        for number, rate in enumerate(ours, 1)
+        for one in rates("http", kind, {"kvdb": rate, "baseline": 100})
+    ]
+    assert clear_losses(Results(measured)) == losses
 
 
 def test_the_report_ends_with_the_goals(tmp_path):

@@ -87,8 +87,9 @@ def test_what_changes_the_fingerprint(tree, name, before, after, matters):
         ("machines", "renew", False),
         ("containers", "compose", False),
         ("etcd-judges", "etcdctl", False),
-        ("bench", "--output out --preset=performance", True),
-        ("bench", "--preset performance --quick", False),
+        ("bench", "--output out --preset=performance --baseline=last", True),
+        ("bench", "--preset performance", False),
+        ("bench", "--preset performance --baseline last --quick", False),
         ("bench", "", False),
     ],
 )
@@ -126,6 +127,12 @@ def test_a_record_names_no_directory_of_the_machine(tree):
     script(tree, "bench", "--output=/a --preset performance --baseline /b", "true")
     recorded = json.loads((tree / RECORDS).read_text())
     assert recorded["bench"]["size"] == "--preset performance"
+
+
+def test_a_record_keeps_the_count_of_goals(tree):
+    size = "--preset performance --baseline last"
+    script(tree, "bench", size, "echo", "result: goals: 56 of 75 met")
+    assert "; goals: 56 of 75 met" in script(tree)[1]
 
 
 def test_a_failure_removes_an_earlier_pass(tree):
