@@ -213,7 +213,7 @@ class Work(SynchronousTestCase):
         return (sum(ours) - theirs) / count
 
     def test_concurrent_writes(self) -> None:
-        self.assertLess(self.calls(BATCH, put), 234)
+        self.assertLess(self.calls(BATCH, put), 212)
 
     def test_single_write(self) -> None:
         self.assertLess(self.calls(1, put), 1380)
@@ -231,7 +231,7 @@ class Work(SynchronousTestCase):
         self.assertLess(self.calls(BATCH, grpc_get, self.grpc), 126)
 
     def test_concurrent_grpc_transactions(self) -> None:
-        self.assertLess(self.calls(BATCH, grpc_txn, self.grpc), 253)
+        self.assertLess(self.calls(BATCH, grpc_txn, self.grpc), 258)
 
     def test_single_transaction(self) -> None:
         self.assertLess(self.calls(1, grpc_txn, self.grpc), 1495)

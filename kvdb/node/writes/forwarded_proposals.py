@@ -151,6 +151,8 @@ class ForwardedProposals:
         @param propose: raises `ProposalDropped` if it accepts no more now; the
             remaining proposals then stay queued.
         """
+        if not self._held:
+            return
         waiting, self._held = self._held, deque()
         self.clear()
         while waiting:
