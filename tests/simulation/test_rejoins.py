@@ -385,7 +385,7 @@ def test_a_leader_without_the_option_finishes_a_replacement():
     after_step(site.cluster, step, lambda _: site.set_option(site.leader, rejoin=False))
     site.wipe(site.followers[0])
     site.assert_heals(replacements=1)
-    assert not site.cluster.leader().node.settings.rejoin
+    assert not site.cluster.leader().node.upkeep.settings.rejoin
 
 
 def test_nobody_is_replaced_until_the_upgrade_is_recorded(monkeypatch):

@@ -156,7 +156,7 @@ def test_a_failed_transfer_is_tried_again_ever_later(monkeypatch) -> None:
     leader = cluster.node(cluster.stop_leader())
     tries: list[float] = []
     monkeypatch.setattr(
-        type(leader.pump),
+        type(leader.raft),
         "transfer_leadership",
         lambda *_: tries.append(cluster.clock.seconds()),
     )
