@@ -60,6 +60,14 @@ late in a run.  So these counts are compared with what fits into the caches of t
 members, in which each key takes at least 112 bytes.
 """
 
+TOP_ROWS: Final = ("members: items in Table.rows", "members: objects of Counts")
+MOST_TOP_ROWS: Final = 3 * 4 * 2 * 2 * CONSTANTS["activity.traffic.MAX_TOP_ROWS"]
+"""
+A member counts requests for a depth of `top` only once that depth has been asked of it,
+which may first happen late in a run.  So these counts are compared with what fits into
+three members with four depths, each with two periods of two tables.
+"""
+
 
 class Year:
     """
@@ -149,12 +157,15 @@ def test_nothing_grows_while_the_live_data_stays_the_same(seed: int) -> None:
     main = re.compile(r"(records|disk|backup): |\w+: (\w+|open views|all .*)$")
     shown = [one for one in sorted(censuses[-1]) if main.match(one)]
     print(f"\n{heading}\n{table(censuses, shown)}")
-    grown = [name for name in growing(censuses) if name not in REMOVED_MEMBERS]
+    bounds = {CACHED_RECORDS: MOST_CACHED_RECORDS, TOP_ROWS: MOST_TOP_ROWS}
     grown = [
         name
-        for name in grown
-        if not name.startswith(CACHED_RECORDS)
-        or censuses[-1][name] > MOST_CACHED_RECORDS
+        for name in growing(censuses)
+        if name not in REMOVED_MEMBERS
+        and not any(
+            name.startswith(start) and censuses[-1][name] <= most
+            for start, most in bounds.items()
+        )
     ]
     assert not grown, f"{heading}\n{table(censuses, grown)}"
 
