@@ -29,8 +29,10 @@ from kvdb.raft.messages import Entry
 from kvdb.store.codecs.command_codec import encode_command, join_commands
 from kvdb.store.commands import AdvanceRevision, Command, Compact, Delete, Member, Put
 from kvdb.store.engine.memory import MemoryEngines
+from kvdb.store.history import MAX_WHOLE_EVENTS
+from kvdb.store.releases import NEWEST
 from kvdb.store.store import Store
-from kvdb.store.transaction import PutKey, Transaction
+from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 
 
 @define(eq=False)
@@ -528,6 +530,21 @@ def test_a_watch_that_is_placed_while_the_store_is_ahead(since, is_resumed):
     world.watches.applied()
     world.turns()
     assert (heard.revisions, heard.watch.is_current) == ([2, 3, 4][since - 1 :], True)
+
+
+def test_a_watch_that_begins_during_the_search_of_a_large_revision(monkeypatch):
+    monkeypatch.setattr(module, "MAX_STEPS_PER_TURN", 1)
+    world = World()
+    world.carry_out(NEWEST)
+    world.put(*(b"/%04d" % number for number in range(MAX_WHOLE_EVENTS + 1)))
+    before = world.store.revision
+    world.listen(key=b"/other")
+    world.carry_out(Transaction(success=[DeleteKeys(with_prefix(b"/"))]))
+    world.turn()  # searches the first part, which has the key
+    assert world.watches._live_search.searched == 1
+    heard = world.listen(since=before, key=b"/0000")
+    world.turns()
+    assert heard.revisions == [before + 1]
 
 
 def test_a_revision_that_is_advanced_within_an_entry():
