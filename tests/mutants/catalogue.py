@@ -433,7 +433,7 @@ MUTANTS: Final = (
         "raft/raft.py",
         "        if kind in _AFTER_APPEND:\n",
         "        if kind in _AFTER_APPEND and message.to == self.id:\n",
-        seed=2,
+        seed=5,
     ),
     Mutant(
         "an older snapshot replaces a newer log",
@@ -843,7 +843,7 @@ MUTANTS: Final = (
         "            return done\n"
         "        self._waiting.append(done)\n"
         "        if not self._syncing:\n",
-        seed=2,
+        seed=3,
     ),
     Mutant(
         "the log keeps overwritten entries",
@@ -880,7 +880,7 @@ MUTANTS: Final = (
         "wal/journal.py",
         "        if lost or self._is_recorded_durable(place, position):\n",
         "        if lost or bad:\n",
-        seed=22,
+        seed=16,
     ),
     Mutant(
         "corruption is treated as a torn end",
@@ -894,7 +894,7 @@ MUTANTS: Final = (
         "wal/records.py",
         "        if crc32c(encoded[HEAD.size :]) != checksum:\n",
         "        if checksum < 0:\n",
-        seed=22,
+        seed=3,
     ),
     Mutant(
         "the log is compacted before the store is flushed",
@@ -1056,7 +1056,7 @@ MUTANTS: Final = (
         "store/store.py",
         "mod_revision == revision != 0",
         "mod_revision >= revision != 0",
-        seed=2,
+        seed=1,
     ),
     Mutant(
         "a write leaves the old record in a cached block",
@@ -1121,7 +1121,7 @@ MUTANTS: Final = (
         "node/writes/proposals.py",
         "        if waiting.term != _QUEUED:\n            return OutcomeUnknown(\n",
         "        if waiting.term == _UNKNOWN:\n            return OutcomeUnknown(\n",
-        seed=12,
+        seed=3,
     ),
     Mutant(
         "a proposal is accepted by the leader of another term",
@@ -1307,7 +1307,7 @@ MUTANTS: Final = (
         "http/responses.py",
         "    (OutcomeUnknown, 504),\n",
         "    (OutcomeUnknown, 503),\n",
-        seed=12,
+        seed=3,
     ),
     # Performance.
     Mutant(
@@ -1315,7 +1315,7 @@ MUTANTS: Final = (
         "rest/context.py",
         "None if request.has_passed_barrier else self.database.read_for",
         "None",
-        seed=2,
+        seed=4,
     ),
     Mutant(
         "the fast path ignores Transfer-Encoding",
@@ -1344,7 +1344,7 @@ MUTANTS: Final = (
         "self.rolling_hash, keys, revision\n",
         "self.rolling_hash, keys, revision,\n"
         '            *([self._keys.recent] if hasattr(self, "_keys") else []),\n',
-        seed=5,
+        seed=3,
     ),
     Mutant(
         "entries contained in a snapshot are applied again",
