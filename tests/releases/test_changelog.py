@@ -1,5 +1,6 @@
 """The pages name each release, and the changelog can be made from its fragments."""
 
+import os
 import re
 import subprocess
 import sys
@@ -16,7 +17,16 @@ APPENDIX = ROOT / "docs/reference/earlier-releases.md"
 
 def test_the_changelog_begins_with_this_version():
     newest = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
-    assert newest.startswith(f"{__version__} (")
+    # The version is set when the code is frozen, and the entry is made afterwards.
+    is_entry_pending = any(ROOT.glob("changes/**/+*.md"))
+    if is_entry_pending and "RELEASE" not in os.environ:
+        described, own = (
+            [int(number) for number in version.split(".")]
+            for version in (newest.split()[0], __version__)
+        )
+        assert described <= own
+    else:
+        assert newest.startswith(f"{__version__} (")
 
 
 def test_no_release_has_more_than_six_highlights():
