@@ -111,7 +111,7 @@ class LogService(Service):
         # Opening has synced all that an earlier process wrote.
         self._unsynced.end()
         if settings.node.sync_interval:
-            self._acknowledge_early(self._unsynced)
+            self._check_sync_interval(self._unsynced)
         if self.log.repaired is not None and self.log.repaired.is_cut_short:
             log.warn(
                 "the log has lost its end: {what}.  What to do: {remedy}",
@@ -231,13 +231,18 @@ class LogService(Service):
                 " missing or empty"
             )
 
-    def _acknowledge_early(self, unsynced: UnsyncedMarker) -> None:
+    def mark_unsynced(self) -> None:
+        """With `--sync-interval`, record that acknowledged writes may be unsynced."""
+        assert self._unsynced is not None, "the log is not open"
+        if self._settings.node.sync_interval:
+            self._unsynced.begin()
+
+    def _check_sync_interval(self, unsynced: UnsyncedMarker) -> None:
         if not unsynced.boot_id:
             raise StartupError(
                 "--sync-interval: not supported on this machine: it has no boot id, so"
                 " a power loss could not be detected; omit the option"
             )
-        unsynced.begin()
         log.warn(
             "writes are acknowledged up to {ms:.0f} ms before they are synced to this"
             " member's disk (--sync-interval)",
@@ -294,6 +299,9 @@ class StoreService(Service):
         assert log_ is not None, "the log is opened before the store"
         identity = log_.identity
         assert identity is not None, "the log has an identity"
+        # No sooner: a member that still waits for its id has acknowledged nothing, and
+        # a power loss must not make its empty directory unusable.
+        self._log_service.mark_unsynced()
         directory = f"{self._settings.data_dir}/store"
         instance = InstanceFile(self._host.filesystem, directory)
         instance.check(identity.instance_id, log_.directory)

@@ -30,6 +30,7 @@ from kvdb.simulation.swarm import draw_case
 from kvdb.store.engine.memory import CORRUPT_BLOCK
 from kvdb.store.membership.replacements import SERIES_SECONDS
 from kvdb.wal.aside import own_copies
+from kvdb.wal.unsynced import MARK
 from tests.simulation.stable import cluster_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.no_cover, pytest.mark.logs_errors]
@@ -162,6 +163,22 @@ def test_a_crash_after_each_step(number, step, victim):
     LOSSES[(number + (victim == "leader")) % len(LOSSES)](site, site.followers[0])
     site.until(lambda: crashed)
     site.assert_heals(replacements=1)
+
+
+@pytest.mark.parametrize("step", ["the request", "the move of the data"])
+def test_a_member_that_waits_has_no_unsynced_writes_to_lose(step):
+    site = Site(sync_interval=0.05)
+    cluster, machine = site.cluster, site.followers[0]
+
+    def crash(_):
+        machine.lose_power()
+        cluster.start_later(machine, 1.0)
+
+    after_step(cluster, step, crash)
+    site.wipe(machine)
+    site.until(lambda: machine.boots == 2)
+    site.assert_heals(replacements=1)
+    assert all(one.filesystem.exists(f"{DATA}/log/{MARK}") for one in cluster.up())
 
 
 def test_a_loss_of_power_in_each_disk_operation_until_the_successor_runs():
