@@ -7,8 +7,7 @@ name: kvdb
 
 x-member: &member
   image: kvdb
-  # kvdb1 builds the image for all three, with --build or if it is missing.  A registry's
-  # image of that name is not ours.
+  # kvdb1 builds the image for all three.  A registry's image of that name is not ours.
   pull_policy: never
   environment:
     KVDB_CLUSTER: http://kvdb1:12379,http://kvdb2:12379,http://kvdb3:12379
@@ -23,6 +22,7 @@ services:
     build:
       context: .
       dockerfile: Containerfile
+    pull_policy: build
     command: ["--id", "1"]
     ports: ["127.0.0.1:12380:12380"]
     volumes: ["kvdb1:/var/lib/kvdb"]

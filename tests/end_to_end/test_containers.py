@@ -169,6 +169,8 @@ def test_compose(tmp_path: Path) -> None:
     assert [name for name, one in file["services"].items() if "build" in one] == [
         "kvdb1"
     ]
+    # Without this, "git pull && docker compose up" would keep running the old image.
+    assert file["services"]["kvdb1"]["pull_policy"] == "build"
     services = yaml.safe_load(replace_peers(text, r"kvdb\d"))["services"]
     members = []
     for name, service in services.items():
