@@ -227,7 +227,10 @@ class MappingState(ServiceState[WatchedMapping[T]], SnapshotReader[T]):
 
     def snapshot(self) -> Snapshot[T]:
         """Return the current contents, for reading several keys at one revision."""
-        self._binding.check()
+        # Code outside any loop has loaded the keys once, as with `asyncio.run`, and may
+        # go on reading them.  Code on a later loop would expect them to follow changes.
+        if self._binding.is_inherited or self._current_loop() is not None:
+            self._binding.check()
         return self._inner.snapshot()
 
     @property

@@ -7,7 +7,8 @@ nothing renews a lease or receives a change, and the object's last state would b
 Rules:
 
 * an object binds to its home when it starts, so it can be created anywhere;
-* once its home is gone, an object claims nothing, and using it raises `RuntimeError`;
+* once its home is gone, an object claims nothing, and using it raises `RuntimeError`.
+  Only a mapping whose loop has closed can still be closed, and read outside any loop;
 * an object that was closed before its loop keeps its last state, which stays true;
 * a wrapped object never moves.  Starting in another home creates a new one there.
 """

@@ -58,8 +58,9 @@ def test_an_object_that_outlives_its_loop_says_so(client, kind):
     create, is_working = KINDS[kind]
     one = asyncio.run(create(client).__aenter__())
     assert not is_working(one)
-    with pytest.raises(RuntimeError, match="loop that is closed"):
-        asyncio.run(one.__aexit__(None, None, None))
+    if kind != "mapping":  # which leaves nothing in the cluster to clean up
+        with pytest.raises(RuntimeError, match="loop that is closed"):
+            asyncio.run(one.__aexit__(None, None, None))
 
 
 def test_a_job_and_a_watch_that_outlive_their_loop_say_so(client):
@@ -80,18 +81,43 @@ def test_the_block_of_a_watch_ends_quietly_after_its_loop(client):
     assert asyncio.run(watch.get()) is None
 
 
-def test_a_mapping_is_read_after_its_loop_only_if_it_was_closed(client):
-    mapping = asyncio.run(client.watched_mapping("/m/").start())
+async def load_settings(client):
+    await client.put("/m/a", "1")
+    return await client.watched_mapping("/m/").start()
+
+
+async def contents(mapping):
+    return dict(mapping)
+
+
+def test_settings_that_were_loaded_once_are_read_outside_a_loop(client):
+    mapping = asyncio.run(load_settings(client))
+    assert (dict(mapping), mapping.is_connected) == ({"a": b"1"}, False)
+    assert mapping.snapshot().revision == mapping.revision
+
+
+@pytest.mark.parametrize("close", ["close", "__aexit__"])
+def test_a_later_loop_reads_a_mapping_only_once_it_is_closed(client, close):
+    mapping = asyncio.run(load_settings(client))
     with pytest.raises(RuntimeError, match="loop that is closed"):
-        mapping.get("a")
+        asyncio.run(contents(mapping))
+    asyncio.run(mapping.close() if close == "close" else mapping.__aexit__(*[None] * 3))
+    assert (asyncio.run(contents(mapping)), mapping.is_connected) == (
+        {"a": b"1"},
+        False,
+    )
+
+
+def test_a_mapping_that_has_outlived_its_loop_starts_again(client):
+    mapping = asyncio.run(load_settings(client))
 
     async def load():
-        await client.put("/m/a", "1")
+        await client.put("/m/a", "2")
         await mapping.start()
         await mapping.close()
 
     asyncio.run(load())
-    assert (dict(mapping), mapping.is_connected) == ({"a": b"1"}, False)
+    assert asyncio.run(contents(mapping)) == {"a": b"2"}
 
 
 def test_a_loop_that_pauses_keeps_its_objects(client):

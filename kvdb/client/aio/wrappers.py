@@ -242,6 +242,16 @@ class WatchedMapping(_Service[mapping.WatchedMapping[T]], MappingState[T]):
     during an `async with` block.  Its keys are text, without the prefix.
     """
 
+    async def __aexit__(self, kind: Any, error: Any, traceback: Any) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Stop following changes, and keep the last contents."""
+        if self._binding.is_gone and not self._binding.is_inherited:
+            self._inner._abandon()
+        else:
+            await super().close()
+
 
 class Registration(_Service[registration.Registration], RegistrationState):
     """

@@ -241,6 +241,12 @@ class WatchedMapping(Service, SnapshotReader[T]):
         )
         return max(0.0, self._context.now() - current_at)
 
+    def _abandon(self) -> None:
+        """Count as closed, after the event loop has closed and can run no cleanup."""
+        if self._watch is not None:
+            self._current_at = max(self._current_at, self._watch.heard_at)
+        self._task = self._watch = None
+
     def _probes_ahead(self) -> tuple[_Probe, ...]:
         """The probed revisions up to which the changes have not arrived yet."""
         watch = self._watch
