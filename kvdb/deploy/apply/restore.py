@@ -63,8 +63,15 @@ _S3_VARIABLES: Final = (
     "AWS_ENDPOINT_URL_S3",
 )
 
+_OUT_OF_REACH: Final = 2
+"""The exit status of an offline command that could not read or write its files."""
+
 _Run = Callable[..., dict[str, Any]]
 """Runs `kvdbctl` with the given words on one computer, and returns its result."""
+
+
+class _CannotReadHere(Exception):
+    """This computer could not read a backup, which does not show that it is bad."""
 
 
 @frozen(kw_only=True)
@@ -275,7 +282,11 @@ class Restore(Refounding):
         self._report("reading the backup on this computer")
         with scratch_directory() as scratch:
             places = str(self._upload or self._place), scratch
-            self._restore(self._run_here, places, ["--id=1"], 0)
+            try:
+                self._restore(self._run_here, places, ["--id=1"], 0)
+            except _CannotReadHere as error:
+                # The machines may have the space or the route that this computer lacks.
+                self._report(f"warning: the backup has not been read: {error}")
 
     def _run_here(self, *words: str) -> dict[str, Any]:
         # The child imports what this process does, and no script of the operator that
@@ -291,6 +302,8 @@ class Restore(Refounding):
             check=False,
         )
         outcome = outcome_of(done.returncode, done.stdout, done.stderr)
+        if done.returncode == _OUT_OF_REACH:
+            raise _CannotReadHere(f"this computer: {outcome['error']}")
         return dict(self._result("this computer", outcome))
 
     def _restore_on(

@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import tarfile
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
@@ -308,6 +309,25 @@ def test_a_dry_run_reads_the_backup_here_if_no_machine_has_kvdb(bare, monkeypatc
     with pytest.raises(DeployError, match="truncated"):
         compare(whole[: len(whole) // 2])
     assert not list(bare.path.glob("*/opt/*"))
+
+
+def test_a_dry_run_only_warns_if_this_computer_cannot_read_the_backup(
+    bare, monkeypatch
+):
+    with tarfile.open(SAMPLES / "67e655b.tar.xz") as sample:
+        (bare.path / "saved").write_bytes(sample.extractfile("backup").read())
+    unwritable = nullcontext(str(bare.path / "saved"))
+    monkeypatch.setattr(
+        "kvdb.deploy.apply.restore.scratch_directory", lambda: unwritable
+    )
+    bare.rollout()  # which writes the wheel
+    choices, notes = Choices(source=str(next(bare.path.glob("*.whl")))), []
+    remotes = {host: bare.connect(host) for host in HOSTS}
+    backup = Backup(place=str(bare.path / "saved"), environment=os.environ)
+    run = Restore(bare.admin(), remotes, choices, notes.append, backup)
+    run.plan()
+    assert run.compare(may_prepare=False) == {}
+    assert notes[-1].startswith("warning: the backup has not been read")
 
 
 def test_a_restore_is_taken_back_without_reusing_its_revisions(site):
