@@ -43,7 +43,7 @@ from kvdb.deploy.apply.connection import NoContact, Refusal, Remote
 from kvdb.deploy.apply.members import Members
 from kvdb.deploy.apply.plan import Choices, Plan, Target
 from kvdb.deploy.apply.releases import Releases
-from kvdb.deploy.apply.source import keep_login, shown
+from kvdb.deploy.apply.source import keep_login, shown, token_warnings
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
 from kvdb.deploy.probe import NoAnswer
@@ -124,6 +124,7 @@ class Rollout:
             notes = [
                 *_environment_notes(draft, self.targets),
                 *renewal.reminders(self._admin),
+                *token_warnings(draft.record.source),
             ]
             if self._unreachable:
                 return self._plan_certificates(draft, notes)
@@ -393,8 +394,10 @@ class Rollout:
             evolve(one, user=one.user or machine_users.own_user(one.installation))
             for one in admin.record.machines
         ]
-        source = keep_login(self._choices.source, admin.path)
-        release = self._releases.name
+        source, release = self._choices.source, self._releases.name
+        # Clones of the directory may rely on a token that 0.5.0 has recorded.
+        if source != admin.record.source:
+            source = keep_login(source, admin.path)
         admin.change(
             evolve(admin.record, source=source, release=release, machines=machines)
         )

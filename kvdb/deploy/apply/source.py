@@ -178,6 +178,16 @@ def with_login(source: str, directory: Path) -> str:
     return kept if _without_login(kept) == source else source
 
 
+def token_warnings(recorded: str) -> list[str]:
+    """Return a warning if the source that `cluster.toml` records has a token."""
+    if _without_login(recorded) == recorded:
+        return []
+    return [
+        "warning: the source in cluster.toml has a token.  Replace the token, and give"
+        f" the new URL to --source, which keeps it in {LOGIN_FILE}"
+    ]
+
+
 def _without_login(source: str) -> str:
     if not is_git_url(source):
         return source

@@ -122,3 +122,15 @@ def test_a_token_is_kept_out_of_the_record(site, login):
     assert secret.suffix == ".key" and not secret.stat().st_mode & 0o077
     assert with_login(public, site.admin_path) == given
     assert "SECRET" not in with_login("git+https://other.invalid/k", site.admin_path)
+
+
+def test_a_recorded_token_stays_until_another_is_given(site):
+    old, new = (f"git+https://{token}@git.invalid/k" for token in ("OLD", "NEW"))
+    admin = site.admin()
+    admin.change(evolve(admin.record, source=old))
+    [warning] = site.rollout(source=old, no_upgrade=True).plan().notes
+    assert "has a token" in warning and "OLD" not in warning
+    site.apply(source=old, no_upgrade=True)
+    assert site.admin().record.source == old
+    site.apply(source=new, no_upgrade=True)
+    assert site.admin().record.source == "git+https://git.invalid/k"
