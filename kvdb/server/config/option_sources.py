@@ -39,6 +39,12 @@ Matches a `KVDB_PORT` that Kubernetes or Docker has set: such a value begins wit
 scheme (RFC 3986, section 3.1).
 """
 
+_ABBREVIATION: Final = re.compile(r"^--re?(?==|$)")
+"""
+Matches the abbreviations of `--request-timeout` that getopt accepted before there was
+`--rejoin`, and would now refuse as ambiguous.
+"""
+
 
 class Source(IntFlag):
     """
@@ -70,7 +76,9 @@ class OptionSources:
     ) -> None:
         self._environment = environment
         self._table = table
-        self._command_line = list(command_line)
+        self._command_line = [
+            _ABBREVIATION.sub("--request-timeout", word) for word in command_line
+        ]
         self._flags = [str(flag[0]) for flag in table.optFlags]
         self._file_values = self._read_file()
 

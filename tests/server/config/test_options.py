@@ -197,3 +197,8 @@ class OptionsTests(SynchronousTestCase):
 
     def test_version(self) -> None:
         self.assertRaises(SystemExit, settings, "--version")
+
+
+def test_a_new_option_leaves_an_abbreviation_its_meaning() -> None:
+    expected = settings("--request-timeout", "3")
+    assert settings("--re", "3") == settings("--r=3") == expected != settings()
