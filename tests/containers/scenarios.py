@@ -72,10 +72,10 @@ def old_kubernetes(site):
     """The ConfigMap and the volumes of 0.5.0 serve the current image and manifest."""
     images.use_checkout(images.RELEASED_TREE, images.RELEASED, CHECKOUT)
     site.type(*guide("Kubernetes"))
-    upgrade, turn_on = guide("Upgrade the pods")
+    [upgrade] = guide("Upgrade the pods")
     with site.step("the current image with the old ConfigMap"):
         site.type(upgrade.replace("REGISTRY/kvdb:NEW", images.CURRENT))
-        site.type(turn_on)
+        site.type(f"kubectl set env statefulset/kvdb KVDB_REJOIN=true; {_ROLLOUT}")
     _lose_pod_volume(site)
     with site.step("the current manifest"):
         images.use_checkout(ROOT, images.CURRENT, CHECKOUT)
