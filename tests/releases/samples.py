@@ -11,15 +11,19 @@ Later samples have more:
     kvdb-cluster/   from the last state of 0.3.0 on: what `kvdbctl init` has written
     backup.age      from 0.4.0 on: an encrypted backup, with its key in `identity`
     encrypted/      from 0.5.0 on: a continuous backup of one write, for that key
+    rejoin/         from 0.6.0 on: a cluster with `--rejoin`; see `make_rejoin`
 
-From 0.5.0 on, `kvdb-cluster/` also has what `apply` and an interrupted recovery leave.
+From 0.5.0 on, `kvdb-cluster/` also has what `apply` and an interrupted recovery leave,
+and from 0.6.0 on the token of its source and the list of lost members.
 
 Rule: a sample is never made again.  What a release can store in addition gets a write
 and a read here, before its sample is made.
 """
 
 import json
+import os
 import re
+import shutil
 import sys
 import tarfile
 import time
@@ -49,6 +53,8 @@ RETRY = {"Idempotency-Key": "retried"}
 LARGE_REVISION_KEYS = 2048
 """Enough for the events of their deletion to be stored in parts."""
 KEPT_ABANDONED_LEASES = 2
+SOURCE = "git+http://ann:made-up@127.0.0.1:1/kvdb.git"
+LOST_MEMBER = ("000000000000001f", "000000000000002a", "https://127.0.0.6:12380")
 
 # `apply` needs machines, so its functions that write these files are called directly.
 LEAVE_FILES_OF_APPLY = """
@@ -68,6 +74,41 @@ with open_administrator(Path("kvdb-cluster/admin"), datetime.now(UTC)) as admin:
     versions.record_version(admin, [], True)
     run = SimpleNamespace(_admin=admin)
     Refounding._note_unfinished(run, "--recover", host="127.0.0.2", cluster_id="1f")
+"""
+
+# A survivor of a recovery gets the same list as the administrator's directory.
+LEAVE_TOKEN_AND_LOST_MEMBER = f"""
+import shutil
+from datetime import UTC, datetime
+from pathlib import Path
+
+from attrs import evolve
+
+from kvdb.common.lost_members import LOST_MEMBERS_FILE, LostMember
+from kvdb.deploy.administrator import open_administrator
+from kvdb.deploy.apply.source import keep_login
+from kvdb.deploy.lost_machines import record_lost
+
+with open_administrator(Path("kvdb-cluster/admin"), datetime.now(UTC)) as admin:
+    admin.change(evolve(admin.record, source=keep_login({SOURCE!r}, admin.path)))
+    record_lost(admin, [LostMember(*{LOST_MEMBER!r})])
+    shutil.copy(admin.path / LOST_MEMBERS_FILE, "data/log")
+"""
+
+# A real member moves its data too fast to be killed in the middle.
+INTERRUPT_MOVE = """
+from contextlib import suppress
+
+from kvdb.wal import aside
+
+class Interrupted(aside._LocalFiles):
+    def rename(self, old, new):
+        if "/log/" in old:
+            raise InterruptedError
+        super().rename(old, new)
+
+with suppress(InterruptedError):
+    aside.set_aside(Interrupted(), "moving")
 """
 
 
@@ -232,6 +273,90 @@ def make_encrypted_backup(code, directory, key):
         cluster.end()
 
 
+def is_voter(node, member_id):
+    """Whether `node` serves, and votes with this id."""
+    if not node.ready():
+        return False
+    status = node.status()
+    return status["id"] == member_id and status["role"] in ("follower", "leader")
+
+
+def compact_at_large_deletion(node):
+    """Delete over 1 MiB at one revision, and have the store drop those values."""
+    puts = [{"put": key, "value": "v" * 600} for key in large_revision_keys(1)]
+    for first in range(0, len(puts), 128):
+        body = {"then": puts[first : first + 128]}
+        assert node.ask("POST", "/_/txn", json.dumps(body).encode()).status == 200
+    assert node.ask("DELETE", "/_/kv?prefix=/many1/").status == 200
+    body = json.dumps({"revision": node.status()["revision"], "physical": True})
+    assert node.ask("POST", "/v3/kv/compaction", body.encode()).status == 200
+
+
+def make_rejoin(code, directory):
+    """
+    Write `rejoin/`, whose cluster has compacted at the revision of a large deletion:
+
+        data/kvdb-1     has one replacement in its store, and the next in its log alone
+        data/kvdb-2     member 5, which has replaced member 4, the successor of member 2
+        data/kvdb-3     is marked as an older copy
+        held-back/      a founder that has met member 1, which is of another cluster
+        moving/         the same, with its store moved aside, but not yet its log
+        backup, continuous/
+    """
+    directory.mkdir()
+    backup = ["--backup-url", str(directory / "continuous")]
+    cluster = LocalCluster(directory, [*backup, "--rejoin"])
+    cluster.prepare(3)
+    first, emptied, copied = cluster.nodes.values()
+    for node in cluster.nodes.values():
+        node.tree = code
+
+    def replace(new_id):
+        emptied.kill()
+        shutil.rmtree(directory / "data/kvdb-2")
+        emptied.start()
+        until(lambda: is_voter(emptied, new_id), "the member is replaced")
+
+    try:
+        cluster.start()
+        replace(4)  # which waits for store format 6
+        assert first.put("kept", b"v").status == 204
+        compact_at_large_deletion(first)
+        first.stop()
+        first.start()
+        first.wait_ready()
+        wait_until_shipped(cluster.leader())  # so that the next one is in a segment
+        replace(5)
+        wait_until_shipped(cluster.leader())
+        (directory / "backup").write_bytes(first.ask("GET", "/_/snapshot").body)
+
+        copied.stop()
+        shutil.copytree(directory / "data/kvdb-3", directory / "copy")
+        copied.start()
+        copied.wait_ready()
+        copied.stop()
+        shutil.rmtree(directory / "data/kvdb-3")
+        (directory / "copy").rename(directory / "data/kvdb-3")
+        copied.options.remove("--rejoin")
+        copied.start()
+        assert copied.wait() == 1
+
+        # It takes the free ports of the member that has exited.
+        urls = f"--cluster={first.peer_url},{copied.peer_url}"
+        copied.options = ["--id=2", urls, f"--port={copied.port}"]
+        copied.options.append("--data-dir=held-back")
+        copied.start()
+        until((directory / "held-back/log/HELD_BACK").exists, "the founder holds back")
+    finally:
+        cluster.end()
+    shutil.copytree(
+        directory / "held-back", directory / "moving", copy_function=os.link
+    )
+    python_of(code, directory, "-c", INTERRUPT_MOVE)
+    for log in directory.glob("*.log"):
+        log.unlink()
+
+
 def make_administrator(commit, code, directory):
     """Write `kvdb-cluster/`, with certificates that outlast the tests."""
     options = "--bin-dir /opt/kvdb/bin --days 36500 --ca-days 36500"
@@ -239,6 +364,8 @@ def make_administrator(commit, code, directory):
     admin = "--profile kvdb-cluster/admin"
     kvdbctl_of(code, directory, f"{admin} cert issue app")
     option = "max-value-bytes = 3000\n"
+    if RELEASES[commit] >= 9:  # init has written `rejoin`
+        option += "memory = 256\n"
     if RELEASES[commit] < 7:  # options were edited in the machines' directories
         for path in directory.glob("kvdb-cluster/kvdb-*/kvdb.toml"):
             path.write_text(path.read_text() + option)
@@ -251,6 +378,8 @@ def make_administrator(commit, code, directory):
         kvdbctl_of(code, directory, f"{admin} apply --write-only")
     if RELEASES[commit] >= 8:
         python_of(code, directory, "-c", LEAVE_FILES_OF_APPLY)
+    if RELEASES[commit] >= 9:
+        python_of(code, directory, "-c", LEAVE_TOKEN_AND_LOST_MEMBER)
 
 
 def make(commit, directory):
@@ -262,6 +391,9 @@ def make(commit, directory):
     if commit in WITH_CONTINUOUS_BACKUP:
         names.append("continuous")
         options += ["--backup-url", str(directory / "continuous")]
+    if protocol >= 9:
+        names.append("rejoin")
+        make_rejoin(code, directory / "rejoin")
     key = new_key(directory / "identity").public
     if protocol >= 8:
         names.append("encrypted")

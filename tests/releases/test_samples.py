@@ -1,6 +1,7 @@
 """What each released state has stored is checked, opened, upgraded and restored."""
 
 import json
+import shutil
 import subprocess
 import tomllib
 from datetime import UTC, datetime
@@ -15,18 +16,27 @@ from kvdb.cli.commands import tree
 from kvdb.client.sync import Client
 from kvdb.deploy.administrator import open_administrator
 from kvdb.deploy.apply.refusals import check_finished
+from kvdb.deploy.apply.source import with_login
 from kvdb.deploy.errors import DeployError
+from kvdb.deploy.lost_machines import listed_lost
 from kvdb.deploy.versions import listed_versions
+from kvdb.node.members.lost_members import read_lost_members
 from kvdb.offline.directory import read_log, read_store
+from kvdb.offline.files import ReadOnlyFileSystem
+from kvdb.server.held_back import HeldBackNote
 from kvdb.store.releases import NEWEST_STORED_VERSION
+from kvdb.wal import aside
 from tests.releases.samples import (
     HOSTS,
     KEPT_ABANDONED_LEASES,
     LEARNER,
+    LOST_MEMBER,
     REPLICAS,
     SAMPLES,
+    SOURCE,
     WITH_ADMINISTRATOR,
     WITH_ENCRYPTION,
+    is_voter,
     large_revision_keys,
     read,
     send,
@@ -95,6 +105,60 @@ def check_leases(store):
         assert store.leases.by_id[store.get(key).lease].is_unclaimed
 
 
+def check_rebuilt_store():
+    """A member's log and its file `FOUNDING` make up for its store."""
+    shutil.copytree("rejoin/data/kvdb-1/log", "only-log/log")
+    assert b'"/kept"' in subprocess.check_output([KVDBCTL, "export", "--from=only-log"])
+
+
+def check_compacted_deletion(node):
+    """The events of the compacted revision are there, without what they replaced."""
+    keys = [key.encode() for key in large_revision_keys(1)]
+    before = node.status()["compacted_revision"] - 1
+    with (
+        Client([node.url], timeout=PATIENCE) as client,
+        client.watch(prefix="/many1/", since=before) as watch,
+    ):
+        assert [event.key for event in islice(watch, len(keys))] == keys
+    target = f"/_/watch?prefix=/many1/&since={before}&previous=true"
+    assert b'"status": 410' in node.ask("GET", target).body  # which ends the stream
+
+
+def check_rejoin(directory):
+    """Replacements are remembered, and so is the reason why a copy must not vote."""
+    cluster = LocalCluster(directory / "rejoin", ["--rejoin"])
+    cluster.prepare(3)
+    first, second, copied = cluster.nodes.values()
+    urls = f"1={first.peer_url},5={second.peer_url},3={copied.peer_url}"
+    with read_log("rejoin/data/kvdb-3") as log:
+        assert log.identity.diverged and log.identity.is_older_copy
+    for number in cluster.nodes:
+        kvdbctl(f"readdress --data-dir rejoin/data/kvdb-{number} --cluster {urls}")
+    try:
+        cluster.start()
+        until(lambda: is_voter(copied, 6), "the older copy is replaced")
+        for node in cluster.nodes.values():
+            assert node.get("kept") == b"v"
+            check_compacted_deletion(node)
+        first.stop()
+    finally:
+        cluster.end()
+    kvdbctl("fsck rejoin/data/kvdb-1")
+    with read_store("rejoin/data/kvdb-1") as store:
+        found = {n: (one.successor, one.count) for n, one in store.replacements.items()}
+    assert found == {2: (4, 1), 4: (5, 2), 3: (6, 1)}
+
+
+def check_notes():
+    """The files that say which members are lost, have held back, or were moving."""
+    files = ReadOnlyFileSystem()
+    assert read_lost_members(files, "data/log") == [LOST_MEMBER]
+    with read_log("rejoin/held-back") as log:
+        assert HeldBackNote(files, "rejoin/held-back").check(log)
+    assert aside.is_split_by_member(files, "rejoin/moving")
+    assert aside.own_copies(files, "rejoin/moving") == ["rejoin/moving/data.rejoin-1"]
+
+
 @pytest.mark.parametrize("commit", RELEASES)
 def test_the_directory(cluster, commit):
     node = cluster.nodes[1]
@@ -133,6 +197,10 @@ def test_the_directory(cluster, commit):
         )
         if has_format_5:
             check_leases(store)
+    if RELEASES[commit] >= 9:
+        check_notes()
+        check_rebuilt_store()
+        check_rejoin(cluster.directory)
 
 
 def check_recipients(directory):
@@ -148,7 +216,13 @@ def check_recipients(directory):
     [(commit, "backup") for commit in RELEASES]
     + [(commit, "continuous") for commit in WITH_CONTINUOUS_BACKUP]
     + [(commit, "backup.age") for commit in WITH_ENCRYPTION]
-    + [(commit, "encrypted") for commit in RELEASES if RELEASES[commit] >= 8],
+    + [(commit, "encrypted") for commit in RELEASES if RELEASES[commit] >= 8]
+    + [
+        (commit, source)
+        for commit in RELEASES
+        if RELEASES[commit] >= 9
+        for source in ("rejoin/backup", "rejoin/continuous")
+    ],
 )
 def test_the_backup(cluster, source, monkeypatch):
     if source in ("backup.age", "encrypted"):
@@ -164,6 +238,10 @@ def test_the_backup(cluster, source, monkeypatch):
     if source == "encrypted":
         assert node.get("secret") == b"v"
         check_recipients(node.directory)
+    elif source.startswith("rejoin/"):
+        assert [one["key"] for one in node.ask("GET", "/_/kv").json()["keys"]] == [
+            "/kept"
+        ]
     else:
         check_reads(node, "data")
 
@@ -178,6 +256,16 @@ def check_record_format_2(place):
             check_finished(admin)
     options = tomllib.loads((place / f"kvdb-{HOSTS[-1]}/kvdb.toml").read_text())
     assert options["leader-priority"] == 2
+
+
+def check_token_and_lost_member(place):
+    """What is kept beside `cluster.toml`, and the options `rejoin` and `memory`."""
+    with open_administrator(place / "admin", datetime.now(UTC)) as admin:
+        assert with_login(admin.record.source, admin.path) == SOURCE
+        assert admin.record.source != SOURCE
+        assert listed_lost(admin) == [LOST_MEMBER]
+    options = tomllib.loads((place / f"kvdb-{HOSTS[0]}/kvdb.toml").read_text())
+    assert (options["rejoin"], options["memory"]) == (True, 256)
 
 
 @pytest.mark.parametrize("commit", WITH_ADMINISTRATOR)
@@ -197,3 +285,5 @@ def test_the_administrators_directory(cluster, commit):
         assert (place / f"kvdb-{host}/ca.crt").read_text() == authority
     if RELEASES[commit] >= 8:
         check_record_format_2(place)
+    if RELEASES[commit] >= 9:
+        check_token_and_lost_member(place)
