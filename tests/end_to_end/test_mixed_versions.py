@@ -14,6 +14,7 @@ releases and after the upgrade.
 import itertools
 import json
 import os
+import shutil
 import ssl
 import threading
 from base64 import b64encode
@@ -26,7 +27,7 @@ import pytest
 from kvdb.client import TLS, ClientError, txn
 from kvdb.client.sync import Client
 from kvdb.offline.backups.backup_store import temporary_store
-from kvdb.offline.directory import read_store
+from kvdb.offline.directory import read_log, read_store
 from kvdb.offline.sources import open_source
 from kvdb.store.history import MAX_WHOLE_EVENTS
 from kvdb.store.releases import HISTORIES_VERSION, MAX_VERSION, NEWEST_STORED_VERSION
@@ -493,6 +494,148 @@ def test_the_sweep_of_format_6_waits_for_the_last_member(tmp_path, tmp_path_fact
         check_agreement(cluster)
     finally:
         cluster.end()
+
+
+def data_of(node):
+    return node.directory / f"data/kvdb-{node.number}"
+
+
+def lead(node):
+    post(node, "/_/leader", {"id": node.status()["id"]})
+
+
+def compact_at_deletion(node):
+    """Delete many keys at one revision, compact at that revision, and return it."""
+    assert delete_many(node) == 1
+    revision = node.status()["revision"]
+    post(node, "/v3/kv/compaction", {"revision": revision, "physical": True})
+    return revision
+
+
+@pytest.fixture
+def release_5(tmp_path_factory):
+    return Code(code_of("67e655b", tmp_path_factory.mktemp("0.5.0")), [])
+
+
+@contextmanager
+def founded_by(directory, *codes):
+    """A cluster with store format 5, and a member for each of `codes`."""
+    cluster = LocalCluster(directory, [])
+    cluster.prepare(len(codes))
+    try:
+        for node, code in zip(cluster.nodes.values(), codes, strict=True):
+            code.start(node)
+        for node in cluster.nodes.values():
+            node.wait_ready()
+        until(lambda: delete_many(cluster.nodes[1]) == 1, "the store has format 5")
+        yield cluster
+    finally:
+        cluster.end()
+
+
+def test_0_5_0_opens_what_this_release_leaves_in_a_mixed_cluster(tmp_path, release_5):
+    current = Code(None, [])
+    with founded_by(tmp_path, current, current, release_5) as cluster:
+        first, second, last = cluster.nodes.values()
+        assert first.put("kept", b"v").status == 204
+        for leader in (first, last):
+            lead(leader)
+            revision = compact_at_deletion(leader)
+            check_agreement(cluster)
+        with under_load(cluster, None):
+            check_hashes(cluster)
+        keys = listed(first, "/")
+
+        first.stop()
+        assert (data_of(first) / "log/FOUNDING").exists()
+        kvdbctl_of(release_5.tree, tmp_path, f"fsck {data_of(first)}")
+        release_5.start(first)
+        first.wait_ready()
+        assert previous_records(first, revision) == LARGE
+
+        # 0.5.0 does not know the flag for an older copy, and must still refuse it.
+        second.stop()
+        shutil.copytree(data_of(second), tmp_path / "copy")
+        current.start(second)
+        second.wait_ready()
+        second.stop()
+        data_of(second).rename(tmp_path / "intact")
+        (tmp_path / "copy").rename(data_of(second))
+        current.start(second)
+        assert second.wait() == 1
+        with read_log(str(data_of(second))) as log:
+            assert log.identity.is_older_copy
+        served = second.log.count("serves clients")
+        release_5.start(second)
+        assert (second.wait(), second.log.count("serves clients")) == (1, served)
+
+        shutil.rmtree(data_of(second))
+        (tmp_path / "intact").rename(data_of(second))
+        release_5.start(second)
+        second.wait_ready()
+        assert listed(second, "/") == keys
+        check_agreement(cluster)
+
+
+def start_emptied(node, code, advice):
+    """Start a member without its data, and wait until its log has `advice`."""
+    node.kill()
+    shutil.rmtree(data_of(node))
+    count = node.log.count(advice)
+    code.start(node)
+    until(lambda: node.log.count(advice) > count, "it says what it needs")
+
+
+def replace_by_hand(node, code, leader):
+    """Give the place of `node` to a new member, which gets a snapshot from `leader`."""
+    node.kill()
+    shutil.rmtree(data_of(node))
+    lead(leader)
+    kvdbctl("--endpoints", leader.url, "member", "replace", node.peer_url)
+    place = [f"--peer-url={node.peer_url}", f"--data-dir={data_of(node)}"]
+    node.options[:2] = [*place, "--join"]  # in place of --id
+    code.start(node)
+    node.wait_ready()
+    until(lambda: node.status()["role"] != "learner", "it is promoted")
+
+
+def test_members_lose_their_data_during_the_upgrade(tmp_path, release_5):
+    current, rejoining = Code(None, []), Code(None, ["--rejoin"])
+    with founded_by(tmp_path, rejoining, release_5, release_5) as cluster:
+        first, second, last = nodes = cluster.nodes.values()
+        written = []
+
+        def write_and_check():
+            """Return the revision of a large deletion, at which all have compacted."""
+            written.append(f"/written/{len(written)}")
+            assert last.put(written[-1][1:], b"v").status == 204
+            revision = compact_at_deletion(last)
+            check_agreement(cluster)
+            assert [one["key"] for one in listed(last, "/")] == written
+            return revision
+
+        write_and_check()
+        for code in (current, rejoining):  # no other member can give a verdict
+            start_emptied(first, code, "kvdbctl member replace")
+        replace_by_hand(first, rejoining, leader=last)
+        write_and_check()
+
+        start_emptied(second, release_5, "kvdbctl member replace")
+        replace_by_hand(second, release_5, leader=first)
+        revision = write_and_check()
+        assert previous_records(second, revision) == LARGE
+
+        restart(second, rejoining)
+        start_emptied(second, rejoining, "--rejoin is not available until all members")
+        assert not any("all members are upgraded: what" in n.log for n in nodes)
+        last.stop()
+        rejoining.start(last)
+        for node in nodes:
+            node.wait_ready()
+        until(lambda: second.status()["role"] != "learner", "it has rejoined")
+        write_and_check()
+        with pytest.raises(AssertionError, match="later release"):
+            restart(last, release_5)
 
 
 def restored_by(code, backup):
