@@ -55,7 +55,8 @@ LONG_CHECK = $(BIN)/python scripts/long_checks.py $@
 
 $(BIN)/python:
 	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' || \
-		{ echo "kvdb requires Python 3.11 to 3.14: make PYTHON=python3.12 ..."; exit 1; }
+		{ echo "kvdb requires Python 3.11 to 3.14.  Name one with make PYTHON=python3.12, or let"; \
+		echo "uv fetch one: uv run --no-project --python 3.14 make $(MAKECMDGOALS)"; exit 1; }
 	@$(PYTHON) -m venv $(if $(findstring --python,$(PIP)),--without-pip) $(ENV)
 
 $(RUNS): pyproject.toml | $(BIN)/python
