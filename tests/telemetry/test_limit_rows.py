@@ -53,6 +53,10 @@ def test_every_figure_comes_from_a_constant_that_has_one_row():
     assert [one for one in constants if constants.count(one) > 1] == []
 
 
+def test_no_constant_stands_where_it_is_not_replaced_by_its_figure():
+    assert [row.what for row in ROWS if re.search(r"{[\w.]+[:}]", row.what)] == []
+
+
 def test_each_row_is_on_its_page():
     pages = ("docs/reference/limits.md", "docs/internals/bounds.md")
     text = "".join((ROOT / page).read_text() for page in pages)
