@@ -27,8 +27,9 @@ import (
 )
 
 const (
-	// RequestWaitTimeout is how long a request may take, or the loss of a leader to be seen.
-	RequestWaitTimeout = 8 * time.Second
+	// RequestWaitTimeout is how long a request may take, or the loss of a leader to be seen.  It must exceed 10 s:
+	// gRPC raises a shorter keepalive time to that, while tests wait for their own keepalive time plus this one.
+	RequestWaitTimeout = 12 * time.Second
 	// ThroughProxy is false: there is no grpc-proxy between.
 	ThroughProxy   = false
 	tickDuration   = 10 * time.Millisecond
