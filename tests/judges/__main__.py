@@ -1,10 +1,10 @@
 """
-Run the judges, each against a new cluster, and compare the counts of passed tests.
+Run the judges, each against a new cluster.
 
     python -m tests.judges [--only NAME] [--program PROGRAM]
 
-A judge whose program is missing is skipped.  The exit status is 1 if a count is too
-low, or if all were skipped.
+A judge whose program is missing is skipped.  The exit status is 1 if a judge fails, or
+if all were skipped.
 """
 
 from __future__ import annotations
@@ -13,32 +13,13 @@ import argparse
 import os
 import shutil
 import signal
-import subprocess
 import sys
-import time
 from pathlib import Path
 
-from attrs import frozen
-
-from tests.judges.catalogue import JUDGES, ROOT, Bench, Judge
-from tests.judges.checks import Checks
-from tests.judges.programs import NotInstalled
+from tests.judges.catalogue import JUDGES, ROOT
+from tests.judges.verdicts import judged
 
 MEMBER = Path(__file__).with_name("member.py")
-
-
-@frozen
-class Row:
-    """The result of a judge; `passed` is None if it was skipped."""
-
-    judge: Judge
-    passed: int | None
-    seconds: float
-
-    @property
-    def is_enough(self) -> bool:
-        """Whether as many tests have passed as must."""
-        return self.passed is None or self.passed >= self.judge.least
 
 
 def kvdb_program(directory: Path) -> str:
@@ -49,25 +30,6 @@ def kvdb_program(directory: Path) -> str:
     )
     path.chmod(0o755)
     return str(path.replace(directory / "etcd"))
-
-
-def run(judge: Judge, program: str, kept: Path) -> Row:
-    """Run one judge."""
-    print(f"{judge.name}:", flush=True)
-    directory = kept / "runs" / judge.name
-    shutil.rmtree(directory, ignore_errors=True)
-    directory.mkdir(parents=True)
-    began = time.monotonic()
-    try:
-        found = judge.judge(Bench(program, kept, directory))
-    except NotInstalled as error:
-        print(f"  skipped: {error}", flush=True)
-        return Row(judge, None, 0)
-    except (subprocess.CalledProcessError, AssertionError) as error:
-        found = Checks(failed=[f"{error!s:.500}"])
-    for name in found.failed:
-        print(f"  failed: {name}", flush=True)
-    return Row(judge, len(found.passed), time.monotonic() - began)
 
 
 def main(words: list[str]) -> int:
@@ -95,17 +57,16 @@ def main(words: list[str]) -> int:
     # A shell's background job ignores SIGINT.  Members would inherit that, and one of
     # etcd's tests stops its member with SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    rows = [run(judge, program or kvdb_program(kept), kept) for judge in chosen]
-    print(f"\n{'judge':<14}{'passed':>8}{'required':>10}{'on etcd':>9}{'seconds':>9}")
-    for row in rows:
-        judge = row.judge
-        passed = "skipped" if row.passed is None else row.passed
+    member = program or kvdb_program(kept)
+    verdicts = {judge.name: judged(judge, member, kept) for judge in chosen}
+    print(f"\n{'judge':<14}{'passed':>8}{'required':>10}{'excused':>9}{'seconds':>9}")
+    ran = {name: verdict for name, verdict in verdicts.items() if verdict is not None}
+    for name, verdict in ran.items():
         print(
-            f"{judge.name:<14}{passed:>8}{judge.least:>10}{judge.on_etcd:>9}"
-            f"{row.seconds:>9.0f}{'' if row.is_enough else '  too few'}"
+            f"{name:<14}{verdict.passed:>8}{verdict.required:>10}{verdict.excused:>9}"
+            f"{verdict.seconds:>9.0f}{'' if verdict.is_good else '  FAILED'}"
         )
-    has_run = any(row.passed is not None for row in rows)
-    return 0 if has_run and all(row.is_enough for row in rows) else 1
+    return 0 if ran and all(verdict.is_good for verdict in ran.values()) else 1
 
 
 if __name__ == "__main__":

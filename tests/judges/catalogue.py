@@ -1,10 +1,9 @@
 """
-The judges, and how many of their tests pass on a real etcd (counted with `--program`;
-docs/internals/testing.md names the releases).
+The judges, how many of their cases must pass, and which may fail.
 
-Rules: the counts are asserted, since some suites skip all their tests when they reach
-no server.  A judge has fewer tests to pass than on etcd only for reasons that
-`tests.judges.go_tests` gives.
+The counts are asserted, because some suites skip all their tests when they reach no
+server.  They were checked on a real etcd with `--program`; docs/internals/testing.md
+names the releases.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ import os
 import re
 import subprocess
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -24,6 +23,7 @@ from tests.judges import (
     control_plane,
     coredns,
     dynamo,
+    known_failures,
     kubernetes,
     move,
     patroni,
@@ -38,6 +38,9 @@ from tests.judges.programs import NotInstalled, etcdctl_of, from_conda_forge, in
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 
+RUNS_TO_ITS_END: Final = "it runs to its end"
+"""The case that fails if a judge breaks off."""
+
 
 @define(slots=True, eq=False)
 class Bench:
@@ -47,11 +50,14 @@ class Bench:
     @ivar program: starts a member, with the options of etcd.
     @ivar kept: where environments stay between runs.
     @ivar directory: new for each run of a judge.
+    @ivar repeated: in a second run, the cases that have failed in the first.  A judge
+        that can run its cases separately runs only these.
     """
 
     program: str
     kept: Path
     directory: Path
+    repeated: tuple[str, ...] = ()
 
     def environment(self, name: str, *requirements: str) -> Path:
         """The programs of a Python environment."""
@@ -65,7 +71,7 @@ class Bench:
                 judge(store, checks, *programs)
             except Exception as error:
                 traceback.print_exc()
-                checks.check("it runs to its end", False, repr(error))
+                checks.check(RUNS_TO_ITS_END, False, repr(error))
         return checks
 
 
@@ -102,9 +108,10 @@ def run_suite(
             process.wait()
     text = path.read_text(errors="replace")
     count = re.findall(r"(\d+) passed", text)
-    failed = re.findall(r"^(?:FAILED|ERROR) (.+)", text, re.MULTILINE)
-    if not count and not failed:
-        failed = [f"no result; see {path}"]
+    names = re.findall(r"^(?:FAILED|ERROR) (.+?)(?: - .*)?$", text, re.MULTILINE)
+    if not count and not names:
+        names = [RUNS_TO_ITS_END]
+    failed = dict.fromkeys(names, str(path))
     return Checks([""] * int(count[-1] if count else 0), failed)
 
 
@@ -251,46 +258,50 @@ def go(bench: Bench, package: str, pattern: str, seconds: float) -> Checks:
         (programs / "etcd").symlink_to(bench.program)
         (programs / "etcdctl").symlink_to(installed("etcdctl", "etcd-client"))
         options = (f"-bin-dir={programs}",)
+    if bench.repeated:
+        pattern = f"^({'|'.join(bench.repeated)})$"
     return run_tests(program, working, pattern, bench.program, seconds, options)
 
 
 @frozen
 class Judge:
     """
-    @ivar on_etcd: how many of its tests pass on a real etcd.
-    @ivar least: how many must pass here.
+    A program or a test suite that uses etcd.
+
+    @ivar required: how many of its cases must pass, besides those in `may_fail`.
+    @ivar may_fail: the cases that may fail, each with its reason.
     """
 
     name: str
     judge: Judgement = field(repr=False)
-    on_etcd: int
-    least: int
+    required: int
+    may_fail: Mapping[str, str] = field(factory=dict)
 
 
 JUDGES: Final = (
-    Judge("etcdctl-3.4", partial(etcdctl, release="3.4"), 91, 91),
-    Judge("etcdctl-3.5", partial(etcdctl, release="3.5"), 93, 93),
-    Judge("python-etcd3", python_etcd3, 81, 81),
-    Judge("etcd3gw", etcd3gw, 39, 39),
-    Judge("tooz", tooz, 82, 82),
-    Judge("traefik", with_traefik, 11, 11),
-    Judge("coredns", with_coredns, 13, 13),
-    Judge("dynamo", with_dynamo, 7, 7),
-    Judge("patroni-etcd3", patroni_client, 26, 26),
-    Judge("patroni", with_patroni, 13, 13),
-    Judge("kubernetes", with_kubernetes, 56, 56),
-    Judge("move", moving_kubernetes, 20, 20),
+    Judge("etcdctl-3.4", partial(etcdctl, release="3.4"), 91),
+    Judge("etcdctl-3.5", partial(etcdctl, release="3.5"), 93),
+    Judge("python-etcd3", python_etcd3, 81),
+    Judge("etcd3gw", etcd3gw, 39),
+    Judge("tooz", tooz, 82),
+    Judge("traefik", with_traefik, 11),
+    Judge("coredns", with_coredns, 13),
+    Judge("dynamo", with_dynamo, 7),
+    Judge("patroni-etcd3", patroni_client, 26),
+    Judge("patroni", with_patroni, 13),
+    Judge("kubernetes", with_kubernetes, 56),
+    Judge("move", moving_kubernetes, 20),
     Judge(
         "clientv3",
-        partial(go, package="clientv3/integration", pattern=".", seconds=120),
-        159,
-        149,
+        partial(go, package="clientv3/integration", pattern=".", seconds=300),
+        156,
+        known_failures.CLIENTV3,
     ),
     Judge(
         "e2e",
         partial(go, package="tests/e2e", pattern="^Test(CtlV3|V3Curl)", seconds=90),
-        196,
-        182,
+        188,
+        known_failures.E2E,
     ),
 )
 """The quick ones first."""

@@ -20,18 +20,18 @@ POLL_SECONDS: Final = 0.25
 class Checks:
     """
     @ivar passed: names of the checks that held.
-    @ivar failed: names of the others, and what was found.
+    @ivar failed: what each of the others has found, by its name.
     """
 
     passed: list[str] = field(factory=list)
-    failed: list[str] = field(factory=list)
+    failed: dict[str, str] = field(factory=dict)
 
     def check(self, name: str, holds: object, found: object = "") -> None:
         """Count a check."""
         if holds:
             self.passed.append(name)
         else:
-            self.failed.append(f"{name}: {found!s:.{FOUND}}")
+            self.failed[name] = f"{found!s:.{FOUND}}"
 
     def equal(self, name: str, found: object, wanted: object) -> None:
         """Check a value."""
@@ -42,7 +42,7 @@ class Checks:
         try:
             wait(holds, name, seconds)
         except AssertionError as error:
-            self.failed.append(str(error))
+            self.failed[name] = str(error).removeprefix(f"{name}: ")
         else:
             self.passed.append(name)
 

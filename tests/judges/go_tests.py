@@ -4,23 +4,6 @@ etcd's own tests in Go, as Debian ships them, against members that are processes
 `go/` has a package that stands in for etcd's `integration`, which starts members inside
 the test's process.  Each test runs in a process of its own: a failed one may leave
 goroutines and servers behind.
-
-These tests do not pass on kvdb (see docs/reference/etcd-api.md for the differences):
-
-* `KVPutError`, `Alarm`: kvdb has no quota on the size of the store.
-* `KVForLearner`, `BalancerSupportLearner`: a learner of kvdb serves all requests.
-* Four `WatchFragment` tests: kvdb sends past changes in responses of up to 1 MiB.
-* Four `MaxStreams_ReachLimit` tests, `GetRevokedCRL`: they set options of etcd that
-  `tests.judges.member` does not translate.
-* `Migrate`: kvdb does not serve the API of etcd v2.
-* `WatchResumeInitRev`: it skips itself if changes arrive early.
-* `MaintenanceSnapshotErrorInflight`, `WatchCancelOnServer`, two
-  `WatchWithProgressNotify` tests: they appear to need etcd inside the test's process.
-* `CipherSuitesValid`, `GetFormat`: they expect the name of one of etcd's metrics, and a
-  particular cluster id.
-
-A few more tests of `clientv3` can time out on a busy machine, so the catalogue requires
-fewer than usually pass.
 """
 
 from __future__ import annotations
@@ -38,6 +21,9 @@ from tests.judges.checks import Checks
 GOCODE: Final = Path("/usr/share/gocode")
 SOURCES: Final = GOCODE / "src/go.etcd.io/etcd"
 STAND_IN: Final = Path(__file__).parent / "go"
+
+DUMP_SECONDS: Final = 10
+"""How long a test that has timed out may take to print its goroutines."""
 
 
 def compile_tests(package: str, directory: Path, path: str | None = None) -> Path:
@@ -83,6 +69,9 @@ def run_tests(
     """
     Run the tests whose names match `pattern`, one by one.
 
+    The output of each is kept in `logs/NAME.log`, with the stacks of all goroutines if
+    it has timed out.  What the members of a failed test have left is in `logs/NAME/`.
+
     @param member: the program that is started for each member, with etcd's options.
     @param seconds: the timeout of each test.
     """
@@ -107,6 +96,7 @@ def run_tests(
             "TMPDIR": str(scratch),
         }
         command = [str(program), f"-test.run=^{name}$", "-test.v", *options]
+        command.append(f"-test.timeout={seconds}s")
         with (logs / f"{name}.log").open("wb") as log:
             process = subprocess.Popen(
                 command,
@@ -118,7 +108,7 @@ def run_tests(
                 start_new_session=True,
             )
             try:
-                process.wait(seconds)
+                process.wait(seconds + DUMP_SECONDS)
             except subprocess.TimeoutExpired:
                 log.write(b"\ntimed out\n")
             finally:
@@ -126,6 +116,8 @@ def run_tests(
         text = (logs / f"{name}.log").read_text(errors="replace")
         if f"--- SKIP: {name} " not in text:
             checks.check(name, f"--- PASS: {name} " in text, logs / f"{name}.log")
+        if name in checks.failed:
+            scratch.rename(logs / name)
         shutil.rmtree(scratch, ignore_errors=True)
     return checks
 

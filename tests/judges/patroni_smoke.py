@@ -110,8 +110,8 @@ def smoke(ports: str) -> Checks:
 
 if __name__ == "__main__":
     found = smoke(sys.argv[1])
-    for name in found.failed:
-        print(f"FAILED {name}")
+    for name, what in found.failed.items():
+        print(f"FAILED {name} - {what}")
     print(f"{len(found.passed)} passed, {len(found.failed)} failed")
     sys.stdout.flush()
     raise SystemExit(bool(found.failed))
