@@ -13,7 +13,7 @@ from tests.judges.verdicts import judged
 
 
 def verdict_of(directory, *runs, required=2):
-    """Judge runs that are each (passed, failed); also return what each was to repeat."""
+    """Judge `runs`, each (passed, failed); also return what each was to repeat."""
     asked = []
 
     def judge(bench):
