@@ -2,8 +2,7 @@
 The judges, how many of their cases must pass, and which may fail.
 
 The counts are asserted, because some suites skip all their tests when they reach no
-server.  They were checked on a real etcd with `--program`; docs/internals/testing.md
-names the releases.
+server.  docs/internals/testing.md compares them with those of a real etcd.
 """
 
 from __future__ import annotations
@@ -281,7 +280,7 @@ class Judge:
 JUDGES: Final = (
     Judge("etcdctl-3.4", partial(etcdctl, release="3.4"), 91),
     Judge("etcdctl-3.5", partial(etcdctl, release="3.5"), 93),
-    Judge("python-etcd3", python_etcd3, 81),
+    Judge("python-etcd3", python_etcd3, 81, known_failures.PYTHON_ETCD3),
     Judge("etcd3gw", etcd3gw, 39),
     Judge("tooz", tooz, 82),
     Judge("traefik", with_traefik, 11),
