@@ -139,6 +139,14 @@ def test_random_runs():
     assert counts["replacements by --rejoin"] >= 3
 
 
+def test_a_member_that_is_wiped_while_it_joins_is_replaced():
+    """With this seed, member 5 loses its log before its node has ever run."""
+    lines = []
+    assert run(draw_case(848, 36.0), lines.append).violation is None
+    first = next(line for line in lines if "machine 5 has rejoined" in line)
+    assert not any("as member 5" in line for line in lines[: lines.index(first)])
+
+
 @pytest.mark.parametrize("lose", LOSSES)
 def test_the_leader_is_replaced(lose):
     site = Site()

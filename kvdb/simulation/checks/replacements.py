@@ -100,7 +100,8 @@ class _Replacements:
         machine = cluster.machines[machine_at(store.replacements[old_id].url)]
         if not machine.has_lost_data and machine.node_id not in cluster.destroyed:
             raise Violation(f"member {old_id} is replaced, but has its data")
-        if old_id != self._ids[machine.node_id]:
+        # The cluster records a joining member's directory before that member runs.
+        if old_id != self._ids.setdefault(machine.node_id, machine.member_id):
             raise Violation(f"member {old_id} is replaced, but has never run")
         for other, record in store.replacements.items():
             successor = store.members.get(record.successor)
