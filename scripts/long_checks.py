@@ -31,6 +31,7 @@ from typing import Any, Final, NamedTuple
 ROOT: Final = Path(__file__).resolve().parent.parent
 RECORDS: Final = Path("tests/releases/long-checks.json")
 PACKAGES: Final = ("kvdb", "twisted")
+SIMULATOR: Final = "kvdb/simulation/"
 RUNTIME_EXTRAS: Final = ("age", "s3", "tls")
 
 
@@ -42,11 +43,13 @@ class Check(NamedTuple):
     @ivar is_full: whether a SIZE is at least the full size.
     @ivar may_skip: the beginning of the names of the parts that a run may skip, or None
         if it may skip nothing.  The record lists what was skipped.
+    @ivar simulates: whether it runs any code of the simulator, which no member imports.
     """
 
     command: str
     is_full: Callable[[str], bool]
     may_skip: str | None = None
+    simulates: bool = False
 
 
 def _at_least(least: int) -> Callable[[str], bool]:
@@ -67,10 +70,11 @@ def _is_whole_preset(options: str) -> bool:
 
 
 CHECKS: Final = {
-    "sim": Check("make sim SEEDS=3000", _at_least(3000)),
-    "mutants": Check("make mutants", lambda only: not only),
-    # Which faults can be injected depends on the kernel.
-    "chaos": Check("make chaos MINUTES=15", _at_least(15), may_skip=""),
+    "sim": Check("make sim SEEDS=3000", _at_least(3000), simulates=True),
+    "mutants": Check("make mutants", lambda only: not only, simulates=True),
+    # Which faults can be injected depends on the kernel.  The simulator's checker
+    # judges the history.
+    "chaos": Check("make chaos MINUTES=15", _at_least(15), may_skip="", simulates=True),
     "soak": Check("make soak", _at_least(60)),
     # With ON_ETCD, the judges test etcd instead of kvdb.
     "etcd-judges": Check(
@@ -115,7 +119,7 @@ def _spell(node: Any) -> Iterator[str]:
         yield f"{node!a},"
 
 
-def fingerprint(root: Path) -> str:
+def fingerprint(root: Path, *, with_simulator: bool = True) -> str:
     """A hash of the product and its dependencies, without comments and docstrings."""
     project = tomllib.loads((root / "pyproject.toml").read_text())["project"]
     requirements = [*project["dependencies"]]
@@ -125,6 +129,8 @@ def fingerprint(root: Path) -> str:
     for path in sorted(one for name in PACKAGES for one in (root / name).rglob("*")):
         name = path.relative_to(root).as_posix()
         if path.is_dir() or re.search(r"/(\.|__pycache__/|dropin\.cache)", name):
+            continue
+        if name.startswith(SIMULATOR) and not with_simulator:
             continue
         content = path.read_bytes()
         if path.suffix in (".py", ".pyi"):
@@ -185,7 +191,7 @@ def run(root: Path, name: str, size: str, command: list[str]) -> int:
     check = CHECKS[name]
     if not check.is_full(size.strip()):
         os.execvp(command[0], command)
-    commit, source = commit_of(root), fingerprint(root)
+    commit, source = commit_of(root), fingerprint(root, with_simulator=check.simulates)
     status, skipped, results = _watch(command)
     if status:
         # A random search that has passed once may have found a fault this time.
@@ -211,12 +217,12 @@ def report(root: Path) -> int:
     """Print the state of each check, and return 1 if one must still pass."""
     path = root / RECORDS
     records = json.loads(path.read_text()) if path.exists() else {}
-    source = fingerprint(root)
+    sources = {key: fingerprint(root, with_simulator=key) for key in (False, True)}
     stale = []
     for name, check in CHECKS.items():
         last = records.get(name)
         passed = f"passed on {last['commit']}, {last['date']}" if last else "no record"
-        if last and last["source"] == source:
+        if last and last["source"] == sources[check.simulates]:
             print("; ".join([f"{check.command}: {passed}", *last.get("results", ())]))
         else:
             stale.append(f"    {check.command:<41} # {'last ' if last else ''}{passed}")

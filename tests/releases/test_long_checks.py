@@ -98,6 +98,17 @@ def test_which_sizes_are_full(name, size, is_full):
 
 
 @pytest.mark.slow
+def test_a_change_to_the_simulator_voids_only_the_checks_that_run_it(tree):
+    script(tree, "sim", "3000", "true")
+    script(tree, "machines", "", "true")
+    (tree / "kvdb/simulation").mkdir()
+    (tree / "kvdb/simulation/module.py").write_text(MODULE)
+    current, stale = script(tree)[1].split("have not passed")
+    assert "make machines" in current
+    assert "make sim" in stale
+
+
+@pytest.mark.slow
 def test_a_check_is_stale_until_it_passes_on_the_current_source(tree):
     assert script(tree, "sim", "3000", "echo", "fine")[1].startswith("fine\nRecorded")
     # The source changes while this check runs.
