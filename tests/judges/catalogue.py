@@ -103,6 +103,9 @@ def run_suite(
         try:
             process.wait(seconds)
         except subprocess.TimeoutExpired:
+            log.write(b"\ntimed out\n")
+        finally:
+            # Also if this run is interrupted, or the suite would disturb the next one.
             process.kill()
             process.wait()
     text = path.read_text(errors="replace")
