@@ -90,7 +90,7 @@ class _Poll:
         if isinstance(verdict, str):
             verdict = Verdict(Ruling.UNKNOWN, verdict)
         self._verdicts[url] = verdict
-        if verdict.ruling >= Ruling.LOST and verdict.leader_url:
+        if verdict.leader_url:
             self.ask([verdict.leader_url])
         is_final = verdict.is_from_leader and verdict.ruling >= Ruling.LOST
         if is_final or None not in self._verdicts.values():

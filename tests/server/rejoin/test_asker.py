@@ -58,6 +58,17 @@ def test_a_leader_that_is_not_listed_is_asked_too():
     assert ruling_of(verdicts, listed=[FOLLOWER, "http://silent:1"]) is Ruling.JOIN
 
 
+def test_a_leader_that_is_not_listed_overrules_a_damaged_member():
+    damaged = "http://damaged:1"
+    verdicts = {
+        damaged: Verdict(Ruling.LOST),
+        FOLLOWER: Verdict(Ruling.AS_USUAL, leader_url=LEADER),
+        LEADER: Verdict(Ruling.AS_USUAL, is_from_leader=True),
+    }
+    found = ruling_of(verdicts, listed=[damaged, FOLLOWER], ticket=1)
+    assert found is Ruling.AS_USUAL
+
+
 def test_silence_and_failures_rule_nothing():
     verdicts = {FOLLOWER: "connection refused"}
     assert ruling_of(verdicts) is None
