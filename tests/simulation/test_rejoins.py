@@ -338,6 +338,29 @@ def test_the_data_of_another_cluster_stays_in_place():
     assert not own_copies(machine.filesystem, DATA)
 
 
+def test_a_follower_that_lags_does_not_disown_a_successor():
+    site = Site(size=5)
+    cluster, (machine, lagging, *_) = site.cluster, site.followers
+    ways = {(address(lagging.node_id), address(one.node_id)) for one in cluster.up()}
+    ways -= {(address(lagging.node_id), address(machine.node_id))}
+    lagging.kill()
+    site.wipe(machine)
+    site.until(lambda: machine.member_id == 6 and len(cluster.voters()) == 5)
+    # The successor now reaches only the follower that has not heard of it.
+    ways |= {(address(machine.node_id), host) for _, host in ways}
+    ways -= {(address(machine.node_id), address(lagging.node_id))}
+    cluster.network.cut.update(ways | {way[::-1] for way in ways})
+    cluster.start(lagging)
+    site.flip_bit(machine)
+    ended, reasons = machine.ended, []
+    machine.ended = lambda _, why, status: reasons.append(why)
+    site.wait(QUIET_SECONDS)
+    assert reasons == []
+    machine.ended = ended
+    cluster.network.heal()
+    site.assert_heals(replacements=2, voters=5)
+
+
 def test_a_bad_read_that_passes_replaces_nobody():
     site = Site(recent_bytes=1)  # the leader reads earlier entries from its disk
     cluster, leader, behind = site.cluster, site.leader, site.followers[0]

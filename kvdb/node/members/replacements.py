@@ -139,6 +139,11 @@ class Replacements:
         recorded = {one.instance_id for one in (*earlier, member) if one is not None}
         is_recorded = request.instance_ids and request.instance_ids <= recorded
         if request.has_data and not is_recorded:
+            # This ends a process that asks to be replaced, so it must not come from a
+            # member that may only lack the record yet.
+            is_current = self.raft.leading and store.applied_term == self.raft.term
+            if request.ticket and not (is_current or request.is_removed):
+                return Ruling.UNKNOWN
             return Ruling.AS_USUAL
         if member is None:
             is_awaited = any(not one.successor for one in earlier)
