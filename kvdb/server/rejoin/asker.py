@@ -110,7 +110,7 @@ class _Poll:
                 for url, one in self._verdicts.items()
             ]
             text = (
-                "the members in --cluster are down, lack data themselves, or run a"
+                "the members in --cluster are down, lack data or a leader, or run a"
                 f" release before 0.6.0 ({'; '.join(whys)}).  {WAYS_OUT}"
             )
             return Verdict(Ruling.UNKNOWN, text)
