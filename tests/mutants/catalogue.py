@@ -49,6 +49,13 @@ MUTANTS: Final = (
         tests=f"{_REJOINS}::test_nobody_is_replaced_until_the_upgrade_is_recorded",
     ),
     Mutant(
+        "a readdressed member is replaced at its former URL",
+        "node/members/replacements.py",
+        "self.membership.url_of(member) != member.url",
+        "False",
+        tests=f"{_REJOINS}::test_a_readdressed_member_is_replaced_at_its_new_url",
+    ),
+    Mutant(
         "--rejoin: a member is replaced although it does not ask",
         "node/members/replacements.py",
         "        if found != request:\n",

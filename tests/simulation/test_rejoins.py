@@ -23,6 +23,7 @@ from kvdb.simulation.machine import (
     ROLLED_BACK,
     STORE,
     address,
+    peer_url,
 )
 from kvdb.simulation.rejoins import MAX_DISK_OPERATIONS, STEPS, after_step, wipe
 from kvdb.simulation.run import run
@@ -30,6 +31,7 @@ from kvdb.simulation.swarm import draw_case
 from kvdb.store.engine.memory import CORRUPT_BLOCK
 from kvdb.store.membership.replacements import SERIES_SECONDS
 from kvdb.wal.aside import own_copies
+from kvdb.wal.moves import Move
 from kvdb.wal.unsynced import MARK
 from tests.simulation.stable import cluster_of
 
@@ -443,6 +445,24 @@ def test_nobody_is_replaced_until_the_upgrade_is_recorded(monkeypatch):
         site.wipe(site.followers[0])
         site.assert_waits(site.followers[0], "until all members are upgraded")
     site.assert_heals(replacements=1)
+
+
+def test_a_readdressed_member_is_replaced_at_its_new_url(monkeypatch):
+    site = Site()
+    cluster, lost = site.cluster, site.followers[0]
+    new = peer_url(lost.node_id)
+    old = f"http://{address(lost.node_id)}:1"
+    lost.kill()
+    site.leader.node.membership.update(lost.node_id, old)
+    site.wait(1.0)
+    with monkeypatch.context() as patch:
+        patch.setattr(MemberUpkeep, "_record_moves", lambda self: None)
+        for machine in cluster.up():
+            machine.node.membership.moves[lost.node_id] = Move((old,), new)
+        site.wipe(lost)
+        site.assert_waits(lost, "has not recorded its new peer URL")
+    site.assert_heals(replacements=1)
+    assert cluster.leader().node.store.members[lost.member_id].url == new
 
 
 def test_two_of_five_members_are_replaced_one_after_the_other():

@@ -193,6 +193,9 @@ class Replacements:
             return f"the leader, member {self.raft.node_id}, runs without --rejoin"
         if store.known_version < REJOIN_VERSION:
             return f"--rejoin is {NOT_UPGRADED}"
+        if self.membership.url_of(member) != member.url:
+            # The successor would get the URL from before `kvdbctl readdress`.
+            return "the cluster has not recorded its new peer URL yet"
         if self._is_over_bound(member):
             return f"it was replaced {MAX_REPLACEMENTS} times in a row already"
         for one in store.replacements.values():
