@@ -56,6 +56,13 @@ MUTANTS: Final = (
         tests=f"{_REJOINS}::test_a_readdressed_member_is_replaced_at_its_new_url",
     ),
     Mutant(
+        "a replacement stays at its successor's former URL",
+        "store/membership/replacements.py",
+        "is_successor or is_same_place",
+        "is_same_place",
+        tests=f"{_REJOINS} -k whose_url_is_changed",
+    ),
+    Mutant(
         "--rejoin: a member is replaced although it does not ask",
         "node/members/replacements.py",
         "        if found != request:\n",

@@ -13,6 +13,7 @@ from attrs import evolve
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.node.members.member_upkeep import MemberUpkeep
 from kvdb.node.members.replacements import MAX_REPLACEMENTS
+from kvdb.raft.messages import ConfChangeType
 from kvdb.simulation.checks.replacements import unfinished_replacement
 from kvdb.simulation.crossings import COPY_HOST
 from kvdb.simulation.machine import (
@@ -453,6 +454,7 @@ def test_a_readdressed_member_is_replaced_at_its_new_url(monkeypatch):
     new = peer_url(lost.node_id)
     old = f"http://{address(lost.node_id)}:1"
     lost.kill()
+    # A machine keeps its address here, so the cluster gets another as the former one.
     site.leader.node.membership.update(lost.node_id, old)
     site.wait(1.0)
     with monkeypatch.context() as patch:
@@ -463,6 +465,24 @@ def test_a_readdressed_member_is_replaced_at_its_new_url(monkeypatch):
         site.assert_waits(lost, "has not recorded its new peer URL")
     site.assert_heals(replacements=1)
     assert cluster.leader().node.store.members[lost.member_id].url == new
+
+
+def test_a_successor_whose_url_is_changed_still_takes_over_the_old_data():
+    site = Site()
+    lost, membership = site.followers[0], site.leader.node.membership
+    site.flip_bit(lost)
+    lost.kill()
+    membership.update(lost.node_id, f"http://{address(lost.node_id)}:1")
+    site.wait(1.0)
+    removal = ConfChangeType.REMOVE_NODE
+    membership.propose(removal, lost.node_id, "", b"", lambda: 0, replaces=True)
+    site.until(lambda: 4 in membership.store.members)
+    membership.update(4, peer_url(lost.node_id))
+    site.wait(1.0)
+    site.cluster.start(lost)
+    site.until(lambda: own_copies(lost.filesystem, DATA))
+    site.assert_heals(replacements=1)
+    site.until(lambda: not own_copies(lost.filesystem, DATA))
 
 
 def test_two_of_five_members_are_replaced_one_after_the_other():

@@ -10,8 +10,8 @@ Rules:
 
 * The leader replaces a member only if it has the option too, all members know the
   removal's record, a majority of the voters is undamaged without that member, no other
-  replacement is unfinished, and the member has not been replaced too often.  It checks
-  this again as the removal enters its log.
+  replacement is unfinished, the member has not been replaced too often, and its current
+  peer URL is recorded.  It checks this again as the removal enters its log.
 * It first dials the member's recorded URL, and must meet the process that asks.  So
   silence never counts as loss, and a copy elsewhere never displaces a live member.
 * A process is told to give up data only if the cluster has recorded each instance id in
@@ -132,9 +132,7 @@ class Replacements:
         ):
             return Ruling.AS_USUAL
         earlier = [
-            one
-            for one in store.replacements.values()
-            if is_same_place(one.url, own.url)
+            one for one in store.replacements.values() if one.is_at(own.url, member)
         ]
         recorded = {one.instance_id for one in (*earlier, member) if one is not None}
         is_recorded = request.instance_ids and request.instance_ids <= recorded
