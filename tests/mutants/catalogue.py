@@ -56,11 +56,11 @@ MUTANTS: Final = (
         tests=f"{_REJOINS}::test_a_readdressed_member_is_replaced_at_its_new_url",
     ),
     Mutant(
-        "a replacement stays at its successor's former URL",
-        "store/membership/replacements.py",
-        "is_successor or is_same_place",
-        "is_same_place",
-        tests=f"{_REJOINS} -k whose_url_is_changed",
+        "a successor with a new URL keeps the old data",
+        "server/rejoin/running.py",
+        "one.successor == own.id or ",
+        "",
+        tests=f"{_REJOINS}::test_a_successor_with_a_new_url_deletes_the_old_data",
     ),
     Mutant(
         "--rejoin: a member is replaced although it does not ask",

@@ -31,7 +31,7 @@ from kvdb.simulation.run import run
 from kvdb.simulation.swarm import draw_case
 from kvdb.store.engine.memory import CORRUPT_BLOCK
 from kvdb.store.membership.replacements import SERIES_SECONDS
-from kvdb.wal.aside import own_copies
+from kvdb.wal.aside import own_copies, set_aside
 from kvdb.wal.moves import Move
 from kvdb.wal.unsynced import MARK
 from tests.simulation.stable import cluster_of
@@ -467,7 +467,7 @@ def test_a_readdressed_member_is_replaced_at_its_new_url(monkeypatch):
     assert cluster.leader().node.store.members[lost.member_id].url == new
 
 
-def test_a_successor_whose_url_is_changed_still_takes_over_the_old_data():
+def test_a_successor_with_a_new_url_deletes_the_old_data():
     site = Site()
     lost, membership = site.followers[0], site.leader.node.membership
     site.flip_bit(lost)
@@ -479,8 +479,8 @@ def test_a_successor_whose_url_is_changed_still_takes_over_the_old_data():
     site.until(lambda: 4 in membership.store.members)
     membership.update(4, peer_url(lost.node_id))
     site.wait(1.0)
+    assert set_aside(lost.filesystem, DATA)
     site.cluster.start(lost)
-    site.until(lambda: own_copies(lost.filesystem, DATA))
     site.assert_heals(replacements=1)
     site.until(lambda: not own_copies(lost.filesystem, DATA))
 

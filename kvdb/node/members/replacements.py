@@ -132,7 +132,9 @@ class Replacements:
         ):
             return Ruling.AS_USUAL
         earlier = [
-            one for one in store.replacements.values() if one.is_at(own.url, member)
+            one
+            for one in store.replacements.values()
+            if is_same_place(one.url, own.url)
         ]
         recorded = {one.instance_id for one in (*earlier, member) if one is not None}
         is_recorded = request.instance_ids and request.instance_ids <= recorded

@@ -30,6 +30,7 @@ from kvdb.server.config.settings import Settings
 from kvdb.server.host import Host
 from kvdb.server.rejoin import directory
 from kvdb.server.rejoin.asker import ASK_SECONDS, Asker
+from kvdb.store.membership.peer_urls import is_same_place
 from kvdb.store.releases import REJOIN_VERSION
 from kvdb.wal import aside
 from kvdb.wal.segment import CorruptLog
@@ -163,10 +164,11 @@ class Rejoiner:
             return
         node = self._node
         own = node.store.members.get(node.identity.node_id)
-        # In a cluster that has replaced nobody at this URL, such as a recovered one,
-        # the copy is of another cluster, and may be all that is left of it.
+        # If this member succeeds nobody, as in a recovered cluster, the copy is of
+        # another cluster, and may be all that is left of it.
         is_successor = own is not None and any(
-            one.is_at(own.url, own) for one in node.store.replacements.values()
+            one.successor == own.id or is_same_place(one.url, own.url)
+            for one in node.store.replacements.values()
         )
         if (
             own

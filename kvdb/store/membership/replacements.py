@@ -16,7 +16,6 @@ from typing import Final
 from attrs import frozen
 
 from kvdb.store.commands import Member
-from kvdb.store.membership.peer_urls import is_same_place
 
 SERIES_SECONDS: Final = 24 * 3600
 """
@@ -51,14 +50,6 @@ class Replacement:
     def is_recent(self, time_ms: int) -> bool:
         """Whether this replacement is within `SERIES_SECONDS` of `time_ms`."""
         return abs(time_ms - self.time_ms) < 1000 * SERIES_SECONDS
-
-    def is_at(self, url: str, member: Member | None) -> bool:
-        """
-        Whether this replacement belongs to the peer URL `url`, where `member` is now.
-        It follows a successor that was given another URL.
-        """
-        is_successor = member is not None and member.id == self.successor
-        return is_successor or is_same_place(self.url, url)
 
 
 def replacement_of(
