@@ -454,7 +454,8 @@ def test_a_readdressed_member_is_replaced_at_its_new_url(monkeypatch):
     new = peer_url(lost.node_id)
     old = f"http://{address(lost.node_id)}:1"
     lost.kill()
-    # A machine keeps its address here, so the cluster gets another as the former one.
+    # A simulated machine cannot move.  So the cluster records an unused URL, which
+    # stands for the member's URL before `kvdbctl readdress`.
     site.leader.node.membership.update(lost.node_id, old)
     site.wait(1.0)
     with monkeypatch.context() as patch:
