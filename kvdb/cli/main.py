@@ -338,7 +338,7 @@ def _run_blocking(asked: ParsedCommand, streams: StandardStreams) -> int:
 
 
 def _run_in_reactor(asked: ParsedCommand, streams: StandardStreams) -> int:
-    from twisted.internet import reactor  # the only place that uses the global one
+    from twisted.internet import reactor  # commands get it from here
 
     from kvdb.cli.runtime.reactor_run import Input, Run
 
