@@ -78,6 +78,9 @@ SLOW_IN_PROCESS: Final = (
 COUNTED_WITH_CHILDREN: Final = ("cli", "deploy", "test_pytest_plugin.py")
 """Tests whose child processes count lines too, because some code runs only there."""
 
+WITHOUT_SYNCS: Final = {"backup", "cli", "deploy", "offline", "server", "upstream"}
+"""Packages whose tests write many real files, and simulate no loss of power on them."""
+
 LONGEST: Final = (
     "test_three_machines.py",
     "test_install.py",
@@ -145,6 +148,18 @@ def count_lines_of_children(request: pytest.FixtureRequest) -> None:
 def cheap_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hash new passwords at a sixteenth of the cost."""
     monkeypatch.setattr("kvdb.access.secrets.LOG_N", 10)
+
+
+@pytest.fixture(autouse=True)
+def instant_syncs(request: pytest.FixtureRequest) -> None:
+    """
+    In `WITHOUT_SYNCS`, let a sync check its descriptor, but not wait for the disk.
+    Child processes and RocksDB still sync.
+    """
+    if request.path.relative_to(Path(__file__).parent).parts[0] in WITHOUT_SYNCS:
+        monkeypatch = request.getfixturevalue("monkeypatch")
+        for name in {"fsync", "fdatasync"}.intersection(vars(os)):
+            monkeypatch.setattr(os, name, os.fstat)
 
 
 def _sockets(loop: Any) -> set[Any]:

@@ -229,7 +229,6 @@ class Site:
         monkeypatch.setenv("SITE", str(path))
         monkeypatch.setenv("SITE_SOCKET", address)
         monkeypatch.delenv("SUDO_USER", raising=False)
-        monkeypatch.setattr(os, "fsync", lambda _: None)
         self._server = socketserver.UnixStreamServer(address, self._serve)
         self._thread = threading.Thread(target=self._server.serve_forever, args=[0.01])
         self._thread.start()
