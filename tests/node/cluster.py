@@ -368,14 +368,22 @@ class Cluster:
         """Advance the time."""
         end = self.clock.seconds() + seconds
         while self.clock.seconds() < end:
-            self.clock.advance(DELAY / 2)
+            self._step(end)
 
     def until(self, condition: Callable[[], bool], seconds: float = 30.0) -> None:
         """Advance the time until `condition` holds; fails after a timeout."""
         end = self.clock.seconds() + seconds
         while not condition():
             assert self.clock.seconds() < end, "it did not come to hold in time"
-            self.clock.advance(DELAY / 2)
+            self._step(end)
+
+    def _step(self, end: float) -> None:
+        """Advance by steps of half a `DELAY`, until a call has run or it is `end`."""
+        due = min([end, *(call.getTime() for call in self.clock.getDelayedCalls())])
+        # `advance` sorts all calls, even in the many steps in which none is due.
+        while self.clock.rightNow + DELAY / 2 < due:
+            self.clock.rightNow += DELAY / 2
+        self.clock.advance(DELAY / 2)
 
     def leader(self) -> Node:
         """The leader, once one is elected and a majority follows it."""
