@@ -38,6 +38,7 @@ def run(command: Sequence[str], directory: Path) -> tuple[int, str, str]:
     return done.returncode, done.stdout, done.stderr
 
 
+@pytest.mark.slow
 def test_help_version_and_invalid_options(tmp_path: Path) -> None:
     assert run([*KVDB, "--version"], tmp_path) == (0, f"kvdb {__version__}\n", "")
     status, output, errors = run([*KVDB, "--help"], tmp_path)

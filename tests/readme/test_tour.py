@@ -78,6 +78,7 @@ def test_short_tour(checkout: Shell) -> None:
     assert not (checkout.directory / "data").exists()
 
 
+@pytest.mark.slow
 def test_tour(checkout: Shell) -> None:
     checkout.type(steps_of(PAGE, "Start a cluster"))
     checkout.type(steps_of(PAGE, "Failure of a member"))
