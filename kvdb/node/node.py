@@ -135,6 +135,9 @@ class NodeNetwork(Protocol):
     def versions(self) -> Mapping[int, int]:
         """The peer protocol version last negotiated with each member, by member id."""
 
+    def note_version(self, node: int, version: int) -> None:
+        """Count the member `node` with at least `version` until its next handshake."""
+
     def who_asks(self, url: str) -> Deferred[RejoinRequest | str]:
         """The request of the process at `url` to be replaced, or why there is none."""
 
@@ -320,7 +323,7 @@ class Node(RaftObserver):
         self.replacements = Replacements(
             self.clocks.now, settings, raft, self.health,
             self.membership, self.admission, self.reports, self.refused_members,
-            network.who_asks, self.note_replaced,
+            network.who_asks, network.note_version, self.note_replaced,
         )
         self.promotions = Promotions(
             requests.read_barrier, self.membership, self.upkeep, self.leader_calls

@@ -401,6 +401,11 @@ class Peers(Service):
         """The protocol versions last negotiated with the peers, as far as known."""
         return {n: link.version for n, link in self._links.items() if link.version}
 
+    def note_version(self, node: int, version: int) -> None:
+        """Count the peer `node` with at least `version` until its next handshake."""
+        if (link := self._links.get(node)) is not None:
+            link.version = max(link.version, version)
+
     def status(self) -> dict[int, PeerStatus]:
         """
         The state of the connections with each peer, by member id in ascending order.

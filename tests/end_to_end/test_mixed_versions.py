@@ -628,8 +628,10 @@ def test_members_lose_their_data_during_the_upgrade(tmp_path, release_5):
         restart(second, rejoining)
         start_emptied(second, rejoining, "--rejoin is not available until all members")
         assert not any("all members are upgraded: what" in n.log for n in nodes)
+        first.stop()  # so that the next leader has had no handshake with `second`
         last.stop()
-        rejoining.start(last)
+        for node in (first, last):
+            rejoining.start(node)
         for node in nodes:
             node.wait_ready()
         until(lambda: second.status()["role"] != "learner", "it has rejoined")

@@ -49,6 +49,20 @@ MUTANTS: Final = (
         tests=f"{_REJOINS}::test_nobody_is_replaced_until_the_upgrade_is_recorded",
     ),
     Mutant(
+        "--rejoin: the upgrade waits for a member that waits for the upgrade",
+        "node/members/replacements.py",
+        "self.note_version(member.id, REJOIN_VERSION)",
+        "pass",
+        tests=f"{_REJOINS}::test_a_leader_that_never_met_the_lost_member_records_the_upgrade",
+    ),
+    Mutant(
+        "--rejoin: a copy elsewhere makes a member count as upgraded",
+        "node/members/replacements.py",
+        "await self._meet(member, request)\n                self.note_version",
+        "self.note_version",
+        tests=f"{_REJOINS}::test_an_empty_copy_elsewhere_does_not_complete_the_upgrade",
+    ),
+    Mutant(
         "a readdressed member is replaced at its former URL",
         "node/members/replacements.py",
         "self.membership.url_of(member) != member.url",

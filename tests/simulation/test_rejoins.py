@@ -309,13 +309,19 @@ def test_the_majority_is_checked_again_as_the_removal_enters_the_log():
     site.assert_waits(lost, "which is no majority")
 
 
+def empty_copy_of(original):
+    """A machine with the same options but no data, at another address."""
+    copy = evolve(original, service=None, excuses={}, observe=lambda _: None)
+    copy.memory = type(original.memory)(on_read=lambda count: None)
+    copy.reactor.host = COPY_HOST
+    return copy
+
+
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_an_empty_copy_elsewhere_displaces_no_member(is_silent):
     site = Site()
     original = site.followers[0]
-    copy = evolve(original, service=None, excuses={}, observe=lambda _: None)
-    copy.memory = type(original.memory)(on_read=lambda count: None)
-    copy.reactor.host = COPY_HOST
+    copy = empty_copy_of(original)
     if is_silent:
         original.kill()
     copy.start()
@@ -446,6 +452,33 @@ def test_nobody_is_replaced_until_the_upgrade_is_recorded(monkeypatch):
         site.wipe(site.followers[0])
         site.assert_waits(site.followers[0], "until all members are upgraded")
     site.assert_heals(replacements=1)
+
+
+def test_a_leader_that_never_met_the_lost_member_records_the_upgrade(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(MemberUpkeep, "_record_upgrade", lambda self: None)
+        site = Site()
+        lost, other = site.followers
+        site.wipe(lost)
+        for machine in (site.leader, other):
+            machine.lose_power()
+            site.cluster.start(machine)
+        site.assert_waits(lost, "until all members are upgraded")
+    site.assert_heals(replacements=1)
+
+
+def test_an_empty_copy_elsewhere_does_not_complete_the_upgrade(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(MemberUpkeep, "_record_upgrade", lambda self: None)
+        site = Site()
+        silent, other = site.followers
+        silent.kill()
+        for machine in (site.leader, other):
+            machine.lose_power()
+            site.cluster.start(machine)
+    copy = empty_copy_of(silent)
+    copy.start()
+    site.assert_waits(copy, "until all members are upgraded")
 
 
 def test_a_readdressed_member_is_replaced_at_its_new_url(monkeypatch):

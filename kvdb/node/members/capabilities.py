@@ -10,7 +10,8 @@ Rules:
   good, whoever is down.  Only the format in which a cluster is founded is an
   assumption, which a founder with an earlier release refutes;
 * until then each member counts by the protocol version that it last spoke with this
-  one.  Before its first connection it counts as an earlier release;
+  one.  Before its first connection it counts as an earlier release.  One that waits to
+  be replaced counts by its request (`kvdb.node.members.replacements`);
 * members propose nothing by themselves that is not known to all.
 """
 

@@ -22,6 +22,7 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -63,6 +64,7 @@ _DAMAGES: Final = frozenset(
 """The health conditions with which a voter's data does not count as intact."""
 
 _IN_PROGRESS: Final = "the leader is replacing it"
+_AWAITS_UPGRADE: Final = f"--rejoin is {NOT_UPGRADED}"
 
 
 @define(slots=True, eq=False)
@@ -73,6 +75,8 @@ class Replacements:
 
     @ivar who_asks: dials a peer URL, and returns the request of the process there, or
         the reason why there is none.
+    @ivar note_version: called with a member's id and a peer protocol version that its
+        process speaks.
     @ivar removed: called with a member whose removal this leader has proposed, and with
         whether the removal is known to have been applied.
     @ivar _failure: the ticket of the last request that failed here, and the reason.
@@ -88,6 +92,7 @@ class Replacements:
     reports: Reports
     refused_members: RefusedMembers
     who_asks: Callable[[str], Deferred[RejoinRequest | str]]
+    note_version: Callable[[int, int], None]
     removed: Callable[[Member, bool], None]
     _is_replacing: bool = False
     _failure: tuple[int, str] = (0, "")
@@ -172,6 +177,8 @@ class Replacements:
                 Deferred.fromCoroutine(self._replace(member, request))
             ticket, failure = self._failure
             why = failure if ticket and ticket == request.ticket else _IN_PROGRESS
+        elif why == _AWAITS_UPGRADE and self.raft.leading and request.ticket:
+            Deferred.fromCoroutine(self._count_as_upgraded(member, request))
         if self._is_over_bound(member):
             self._members_over_bound.add(member.id)
         self.refused_members.note(member.id, f"has lost its data, and waits: {why}")
@@ -192,7 +199,7 @@ class Replacements:
         if self.raft.leading and not self.settings.rejoin:
             return f"the leader, member {self.raft.node_id}, runs without --rejoin"
         if store.known_version < REJOIN_VERSION:
-            return f"--rejoin is {NOT_UPGRADED}"
+            return _AWAITS_UPGRADE
         if self.membership.url_of(member) != member.url:
             # The successor would get the URL from before `kvdbctl readdress`.
             return "the cluster has not recorded its new peer URL yet"
@@ -252,6 +259,22 @@ class Replacements:
             self._failure = request.ticket, str(error)
         else:
             self.removed(member, True)
+        finally:
+            self._is_replacing = False
+
+    async def _count_as_upgraded(self, member: Member, request: RejoinRequest) -> None:
+        """
+        Note that `member` knows `--rejoin` if the process at its recorded URL has made
+        `request`.  That process completes no handshake, so the upgrade that it waits
+        for would otherwise wait for it.
+        """
+        if self._is_replacing:
+            return  # the process asks again
+        self._is_replacing = True
+        try:
+            with suppress(MembershipRefused):
+                await self._meet(member, request)
+                self.note_version(member.id, REJOIN_VERSION)
         finally:
             self._is_replacing = False
 
