@@ -136,7 +136,7 @@ class NodeNetwork(Protocol):
         """The peer protocol version last negotiated with each member, by member id."""
 
     def note_version(self, node: int, version: int) -> None:
-        """Count the member `node` with at least `version` until its next handshake."""
+        """Count the member `node`, if it is not connected, with at least `version`."""
 
     def who_asks(self, url: str) -> Deferred[RejoinRequest | str]:
         """The request of the process at `url` to be replaced, or why there is none."""

@@ -402,8 +402,12 @@ class Peers(Service):
         return {n: link.version for n, link in self._links.items() if link.version}
 
     def note_version(self, node: int, version: int) -> None:
-        """Count the peer `node` with at least `version` until its next handshake."""
-        if (link := self._links.get(node)) is not None:
+        """
+        Count the peer `node` with at least `version` until its next handshake, unless
+        it is connected: then the handshake of that connection holds.
+        """
+        link = self._links.get(node)
+        if link is not None and not (link.is_open or node in self._inboxes):
             link.version = max(link.version, version)
 
     def status(self) -> dict[int, PeerStatus]:

@@ -167,6 +167,20 @@ class Refused(SynchronousTestCase):
         self.network.run(6.0)
         self.assertEqual(self.a.peers.versions(), {2: MAX_VERSION})
 
+    def test_a_noted_version_counts_only_while_the_peer_is_not_connected(self) -> None:
+        self.a.know(2)
+        self.a.start()
+        earlier = PeerSettings(max_version=MAX_VERSION - 1)
+        for _ in range(2):  # the second handshake replaces the note
+            b = Member(self.network, 2, members=(1, 2), settings=earlier).start()
+            self.network.run(6.0)
+            self.a.peers.note_version(2, MAX_VERSION)
+            self.assertEqual(self.a.peers.versions(), {2: MAX_VERSION - 1})
+            b.peers.stopService()
+            self.network.run(6.0)
+            self.a.peers.note_version(2, MAX_VERSION)
+            self.assertEqual(self.a.peers.versions(), {2: MAX_VERSION})
+
     def test_the_dialling_side_may_refuse(self) -> None:
         self.a.instances[2] = 5
         b = Member(self.network, 2, members=(2,)).start()
