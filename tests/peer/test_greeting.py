@@ -181,6 +181,24 @@ class Refused(SynchronousTestCase):
             self.a.peers.note_version(2, MAX_VERSION)
             self.assertEqual(self.a.peers.versions(), {2: MAX_VERSION})
 
+    def assert_one_connection_outweighs_a_note(self, unreachable: int) -> None:
+        earlier = PeerSettings(max_version=MAX_VERSION - 1)
+        self.a.know(2)
+        self.a.start()
+        Member(self.network, 2, members=(1, 2), settings=earlier).start()
+        del self.network.listeners[host(unreachable)]
+        self.network.run(6.0)
+        peers = self.a.peers
+        self.assertEqual(peers.connected() + peers.connected_from(), [2])
+        peers.note_version(2, MAX_VERSION)
+        self.assertEqual(peers.versions(), {2: MAX_VERSION - 1})
+
+    def test_an_outgoing_connection_outweighs_a_noted_version(self) -> None:
+        self.assert_one_connection_outweighs_a_note(unreachable=1)
+
+    def test_an_incoming_connection_outweighs_a_noted_version(self) -> None:
+        self.assert_one_connection_outweighs_a_note(unreachable=2)
+
     def test_the_dialling_side_may_refuse(self) -> None:
         self.a.instances[2] = 5
         b = Member(self.network, 2, members=(2,)).start()
