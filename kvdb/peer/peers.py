@@ -398,7 +398,7 @@ class Peers(Service):
             link.send_report()
 
     def versions(self) -> dict[int, int]:
-        """The protocol versions last negotiated with the peers, as far as known."""
+        """The peers' protocol versions, from their last handshake or `note_version`."""
         return {n: link.version for n, link in self._links.items() if link.version}
 
     def note_version(self, node: int, version: int) -> None:

@@ -264,9 +264,12 @@ class Replacements:
 
     async def _count_as_upgraded(self, member: Member, request: RejoinRequest) -> None:
         """
-        Note that `member` knows `--rejoin` if the process at its recorded URL has made
-        `request`.  That process completes no handshake, so the upgrade that it waits
-        for would otherwise wait for it.
+        Count `member` as upgraded to a release with `--rejoin`, if the process at its
+        recorded URL has made `request`.
+
+        The leader otherwise learns a member's release from a handshake, which a process
+        refuses while it waits to be replaced.  The upgrade would never be recorded, and
+        no member is replaced before that.
         """
         if self._is_replacing:
             return  # the process asks again
