@@ -156,7 +156,8 @@ def instant_syncs(request: pytest.FixtureRequest) -> None:
     In `WITHOUT_SYNCS`, let a sync check its descriptor, but not wait for the disk.
     Child processes and RocksDB still sync.
     """
-    if request.path.relative_to(Path(__file__).parent).parts[0] in WITHOUT_SYNCS:
+    here = Path(__file__).parent
+    if any(request.path.is_relative_to(here / p) for p in WITHOUT_SYNCS):
         monkeypatch = request.getfixturevalue("monkeypatch")
         for name in {"fsync", "fdatasync"}.intersection(vars(os)):
             monkeypatch.setattr(os, name, os.fstat)
