@@ -388,8 +388,12 @@ def _open(runner: Options) -> Destination:
 
 def is_device(path: str) -> bool:
     """Whether `path` is a FIFO or a device, which rotation must not rename."""
+    file = Path(os.path.abspath(path))
+    # /dev/stdout and /dev/fd/1 count even if they are redirected to an ordinary file.
     return os.path.exists(path) and (
-        os.path.abspath(path).startswith("/dev/") or Path(path).is_fifo()
+        str(file.parent) in ("/dev", "/dev/fd")
+        or file.is_char_device()
+        or file.is_fifo()
     )
 
 

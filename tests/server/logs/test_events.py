@@ -465,6 +465,20 @@ def test_dropped_lines_are_counted_in_a_metric(tmp_path: Path) -> None:
             process.kill()
 
 
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [("/dev/stdout", True), ("/dev/fd/1", True), ("/dev/shm/kvdb.log", False)],
+)
+def test_an_ordinary_file_below_dev_is_no_device(
+    path: str, expected: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A log that is taken for a device is not rotated, and would fill the memory."""
+    with monkeypatch.context() as patch:
+        patch.setattr("os.path.exists", lambda _: True)
+        found = logs.is_device(path)
+    assert found is expected
+
+
 # Secrets.
 
 MARK = "Zq7mark"
