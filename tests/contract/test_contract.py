@@ -145,6 +145,7 @@ def test_the_request_takes_its_path(path, transport, start):
 # Permissions.
 
 
+@pytest.mark.slow
 @for_paths()
 def test_every_permission_is_required(path, start):
     """That they are also sufficient is checked wherever a request is `served`."""
