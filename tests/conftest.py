@@ -5,10 +5,11 @@ behind in the reactor, or an error in the log.
 
 from __future__ import annotations
 
+import functools
 import gc
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -78,7 +79,7 @@ SLOW_IN_PROCESS: Final = (
 COUNTED_WITH_CHILDREN: Final = ("cli", "deploy", "test_pytest_plugin.py")
 """Tests whose child processes count lines too, because some code runs only there."""
 
-WITHOUT_SYNCS: Final = {"backup", "cli", "deploy", "offline", "server", "upstream"}
+WITHOUT_SYNCS: Final = ("backup", "cli", "deploy", "offline", "server", "upstream")
 """Packages whose tests write many real files, and simulate no loss of power on them."""
 
 LONGEST: Final = (
@@ -86,33 +87,43 @@ LONGEST: Final = (
     "test_install.py",
     "test_procedures.py",
     "test_mixed_versions.py",
+    "test_tour.py",
 )
 """They run first: other processes would wait for them at the end."""
 
 
-def _is_slow(path: Path) -> bool:
-    here = Path(__file__).parent
-    return str(path).startswith(tuple(str(here / name) for name in SLOW))
+@functools.lru_cache(maxsize=16)  # all tests of a file ask the same
+def _is_in(path: Path, places: tuple[str, ...]) -> bool:
+    """Whether `path` is in one of `places`, which are relative to this directory."""
+    return any(path.is_relative_to(Path(__file__).parent / place) for place in places)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Import the tests without the garbage collector: it would find little to free."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
 
 
 def pytest_ignore_collect(
     collection_path: Path, config: pytest.Config
 ) -> Literal[True] | None:
     """Import no tests that are left out: `make test` does not install their tools."""
-    left_out = config.option.markexpr == "not slow" and _is_slow(collection_path)
+    left_out = config.option.markexpr == "not slow" and _is_in(collection_path, SLOW)
     return True if left_out else None
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark what `make test` leaves to `make slow`, and what counts no lines."""
-    here = Path(__file__).parent
     for item in items:
-        if _is_slow(item.path):
+        if _is_in(item.path, SLOW):
             item.add_marker(pytest.mark.slow)
         # Most slow tests have their lines run by other processes, so counting would
         # only delay them.
-        is_counted = any(item.path.is_relative_to(here / p) for p in SLOW_IN_PROCESS)
-        if item.get_closest_marker("slow") and not is_counted:
+        if item.get_closest_marker("slow") and not _is_in(item.path, SLOW_IN_PROCESS):
             item.add_marker(pytest.mark.no_cover)
         # Other tests cover the same lines, with one example instead of dozens.
         if getattr(getattr(item, "obj", None), "is_hypothesis_test", False):
@@ -137,8 +148,7 @@ def count_lines_of_children(request: pytest.FixtureRequest) -> None:
     """With `--cov`, count the lines of the processes of `COUNTED_WITH_CHILDREN`."""
     if not request.config.getoption("cov_source", None):
         return
-    here = Path(__file__).parent
-    if any(request.path.is_relative_to(here / p) for p in COUNTED_WITH_CHILDREN):
+    if _is_in(request.path, COUNTED_WITH_CHILDREN):
         path = request.getfixturevalue("coverage_of_children")
         monkeypatch = request.getfixturevalue("monkeypatch")
         monkeypatch.setenv("COVERAGE_PROCESS_START", str(path))
@@ -156,8 +166,7 @@ def instant_syncs(request: pytest.FixtureRequest) -> None:
     In `WITHOUT_SYNCS`, let a sync check its descriptor, but not wait for the disk.
     Child processes and RocksDB still sync.
     """
-    here = Path(__file__).parent
-    if any(request.path.is_relative_to(here / p) for p in WITHOUT_SYNCS):
+    if _is_in(request.path, WITHOUT_SYNCS):
         monkeypatch = request.getfixturevalue("monkeypatch")
         for name in {"fsync", "fdatasync"}.intersection(vars(os)):
             monkeypatch.setattr(os, name, os.fstat)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import hashlib
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -16,6 +17,7 @@ from kvdb.access.rules import Access, parse_access
 from kvdb.access.secrets import Hashed
 
 
+@functools.lru_cache(maxsize=64)
 def cheap(secret: bytes, log_n: int = 10) -> str:
     """`secret`, hashed with the smallest accepted parameters."""
     salt = b"a salt, no more"

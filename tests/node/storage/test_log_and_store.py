@@ -25,7 +25,7 @@ class ReplicaTests(SynchronousTestCase):
     def setUp(self) -> None:
         clock = Clock()
         disk = SimulatedFileSystem(clock, Random(1))
-        self.log = WriteAheadLog.open(disk, "/log", clock)
+        self.log = WriteAheadLog.open(disk, "/log", clock, segment_bytes=64 << 10)
         self.log.set_identity(WalIdentity(1, 1, 1))
         self.store = Store.open(MemoryEngines())
 
