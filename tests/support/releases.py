@@ -19,6 +19,7 @@ RELEASES = {
     "7054c41": 6,
     "4ad2a2c": 7,
     "67e655b": 8,
+    "3a01262": 9,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
