@@ -12,6 +12,7 @@ from kvdb.offline.backups.continuous_verify import verify_periods
 from kvdb.offline.backups.replay import ObjectReader
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.commands import (
+    Add,
     Compact,
     Condition,
     ConditionKind,
@@ -83,6 +84,11 @@ def random_command(random, revision):
             GrantLease(lease, 60),
             RenewLease(lease),
             EndLease(lease),
+            Add(b"/0/count", 2, random.choice([b"", name]), lease, 60),
+            Transaction([], [PutKey(key, value, None)]),
+            Transaction([], [PutKey(key, value, lease)], created_lease=lease, ttl=60),
+            Transaction([], [PutKey(key, value, None)], ended_lease=lease),
+            Transaction([], [PutKey(b"/t", value)], ended_lease=lease),
             Compact(revision),
             ChangeAccounts(AccountChange.ADD_USER, name),
             ChangeAccounts(AccountChange.DELETE_USER, name),
