@@ -40,6 +40,7 @@ from kvdb.cli.files.backup_directory import (
     verify,
     verify_stream,
 )
+from kvdb.cli.files.member_space import space_check
 from kvdb.cli.runtime.console import size_text
 from kvdb.cli.runtime.options import FILE_NAME, Command
 from kvdb.cli.runtime.progress import label_column
@@ -67,7 +68,8 @@ def _recipients(
     "--keep",
     metavar="N",
     type=click.IntRange(min=1),
-    help="If FILE is a directory: delete all backups in it but the newest N.",
+    help="If FILE is a directory: delete all backups in it but the newest N."
+    "  Fail rather than fill the disk of a member on this machine.",
 )
 @click.option(
     "--recipient",
@@ -151,6 +153,8 @@ def _save_in(
     async def job(session: Session) -> None:
         made: list[Verified] = []
         precedent = _encrypted_precedent(Path(directory))
+        # A single backup is not limited: it may be the rescue of a full member's data.
+        check = None if keep is None else await space_check(session.client, directory)
 
         def name() -> Path:
             if not recipients:
@@ -164,9 +168,10 @@ def _save_in(
             if recipients:
                 # Without the private key, it can be verified only on its way.
                 with _encrypting(out, recipients) as one, read_by(verify_plain) as two:
-                    size = await _load(session, _Both(one, two), "a backup", stale)
+                    both = _Both(one, two)
+                    size = await _load(session, both, "a backup", stale, check)
             else:
-                size = await _load(session, out, "a backup", stale)
+                size = await _load(session, out, "a backup", stale, check)
         [(path, is_later)] = made
         if is_later:
             _warn_later(session, path)
@@ -299,10 +304,26 @@ def _check_place(file: str) -> None:
         )
 
 
-async def _load(session: Session, out: Any, name: str, stale: bool) -> int:
-    """Write the backup to `out`, with progress on a terminal."""
+async def _load(
+    session: Session,
+    out: Any,
+    name: str,
+    stale: bool,
+    check: Callable[[], None] | None = None,
+) -> int:
+    """
+    Write the backup to `out`, with progress on a terminal.
+
+    @param check: called after each piece; it raises an error to give the backup up.
+    """
     with stale_reads(session, stale), _transfer_bar(session, f"saving {name}") as shown:
-        return await session.client.snapshot(out, progress=shown, stale=stale)
+
+        def progress(done: int) -> None:
+            shown(done)
+            if check is not None:
+                check()
+
+        return await session.client.snapshot(out, progress=progress, stale=stale)
 
 
 @contextmanager
