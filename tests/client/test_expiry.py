@@ -17,8 +17,10 @@ from kvdb.client import (
     txn,
 )
 from kvdb.client.aio import testing as aio_testing
+from kvdb.client.fallbacks import addition
 from kvdb.client.network.exchange import HTTPRequest
 from kvdb.client.recipes.counter import UPGRADE_CHECK_SECONDS
+from kvdb.client.recipes.tasks import sleep
 from kvdb.client.sync import testing as sync_testing
 from kvdb.client.testing import FakeCluster
 
@@ -103,24 +105,51 @@ def test_no_caller_starves_before_the_upgrade(cluster):
     assert max(overtaken) <= 50
 
 
-def test_additions_that_wait_for_their_turn_share_an_outage(cluster):
-    client = cluster.client()
-    Releases(client, cluster.endpoints)
+def test_additions_are_applied_in_the_order_of_their_calls(cluster, client):
+    def add(amount):
+        return Deferred.fromCoroutine(client.counter("/n").add(amount))
+
+    cluster.members[1].freeze()
+    first = add(1)
+    client._calls.endpoints.failed(cluster.endpoints[0])  # later calls get past it
+    assert cluster.run(gatherResults([first, add(10), add(100)])) == [1, 11, 111]
+
+
+def test_additions_with_asyncio_are_applied_in_order(monkeypatch):
+    add = addition.add
+
+    async def first_is_slow(calls, key, request, *more):
+        if request.target.endswith("amount=1"):
+            await sleep(calls.reactor, 0.1)
+        return await add(calls, key, request, *more)
+
+    async def story():
+        async with aio_testing.FakeCluster() as cluster:
+            client = cluster.client()
+            adding = [client.counter("/n").add(amount) for amount in (1, 10, 100)]
+            return await asyncio.gather(*adding)
+
+    monkeypatch.setattr(addition, "add", first_is_slow)
+    assert asyncio.run(story()) == [1, 11, 111]
+
+
+def test_additions_that_wait_for_their_turn_share_an_outage(cluster, client):
     cluster.run(client.counter("/n").add())
     for member in cluster.members.values():
         member.freeze()
     begun = cluster.reactor.seconds()
-    for adding in [
+    first, *waiting = [
         Deferred.fromCoroutine(client.counter("/n").add()) for _ in range(20)
-    ]:
+    ]
+    with pytest.raises((Unavailable, OutcomeUnknown)):
+        cluster.run(first)
+    for adding in waiting:
         with pytest.raises(Unavailable):
             cluster.run(adding)
     assert cluster.reactor.seconds() - begun < 12
 
 
-def test_a_cancelled_addition_gives_up_its_turn(cluster):
-    client = cluster.client()
-    Releases(client, cluster.endpoints)
+def test_a_cancelled_addition_gives_up_its_turn(cluster, client):
     counter = client.counter("/n")
     cluster.run(counter.add(0))
     adding = [Deferred.fromCoroutine(counter.add(amount)) for amount in (1, 10, 100)]

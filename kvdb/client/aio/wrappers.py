@@ -427,12 +427,15 @@ class Counter(_Reopening[counter.Counter]):
             return await run(inner.add(amount, ttl=ttl, retry_of=retry_of))
         # Without Twisted's transport, an addition costs as little as a put.
         client, finish = self._plain()
-        total: int | None = await finish(
-            inner._add_on_server(client._calls, amount, ttl, retry_of)
-        )
-        if total is None:
-            return await run(inner._add_by_comparing(amount, ttl, retry_of))
-        return total
+        with inner._new_turn() as turn:
+            if not turn.is_set:
+                await run(inner._wait_for(turn))
+            total: int | None = await finish(
+                inner._add_on_server(client._calls, amount, ttl, retry_of)
+            )
+            if total is None:
+                return await run(inner._add_by_comparing(amount, ttl, retry_of, turn))
+            return total
 
 
 class Leadership(leadership.Leadership):

@@ -5,10 +5,12 @@ that command, the client adds with compare-and-set.
 An addition whose outcome is unknown never changes from one way to the other, because
 both could be applied.  Its idempotency key says which way it took.
 
+The additions of one client take turns, so they are applied in the order of their calls.
+Only threads add on the server side by side, since their calls have no order.
+
 Rules of compare-and-set, so that no caller starves:
 
-* the additions of one client take turns in the order of their arrival, so only
-  different clients can conflict;
+* threads take turns too, so only different clients can conflict;
 * an addition that loses stands back once, and then competes in every round.  Pauses
   that grow would favor the newest addition over the oldest;
 * a loser writes as soon as it sees the next change, before the client that made the
@@ -19,8 +21,8 @@ Rules of compare-and-set, so that no caller starves:
 from __future__ import annotations
 
 from collections import deque
-from contextlib import suppress
-from typing import Final, NamedTuple
+from contextlib import nullcontext, suppress
+from typing import Any, Final, NamedTuple, Self
 from weakref import WeakValueDictionary
 
 from kvdb.client import arguments
@@ -93,12 +95,34 @@ class _Line:
     The additions of one client to one counter that are in progress.
 
     @ivar turns: a flag for each addition, oldest first, which is set at its turn.
-    @ivar responses: how many of their writes the cluster has answered.
+    @ivar responses: a number that grows whenever one of their writes has ended.
     """
 
     def __init__(self) -> None:
         self.turns: deque[Flag] = deque()
         self.responses = 0
+
+
+class _Turn(Flag):
+    """An addition's place in `line` during a `with` block, which is set at its turn."""
+
+    def __init__(self, reactor: Any, line: _Line) -> None:
+        super().__init__(reactor)
+        self.line = line
+
+    def __enter__(self) -> Self:
+        if not self.line.turns:
+            self.set()
+        self.line.turns.append(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        line = self.line
+        if self.is_set:
+            line.responses += 1
+        line.turns.remove(self)
+        if line.turns:
+            line.turns[0].set()
 
 
 # By the client's id and the counter's key, since programs create a `Counter` for each
@@ -145,10 +169,25 @@ class Counter:
         @raise ValueError: the key holds something other than an integer, or the sum
             would be out of range.
         """
-        total = await self._add_on_server(self._context.calls, amount, ttl, retry_of)
-        if total is None:
-            return await self._add_by_comparing(amount, ttl, retry_of)
-        return total
+        with self._new_turn() as turn:
+            await self._wait_for(turn)
+            calls = self._context.calls
+            total = await self._add_on_server(calls, amount, ttl, retry_of)
+            if total is None:
+                return await self._add_by_comparing(amount, ttl, retry_of, turn)
+            return total
+
+    def _new_turn(self) -> _Turn:
+        line = _lines.setdefault((id(self._context.client), self.key), _Line())
+        return _Turn(self._context.reactor, line)
+
+    async def _wait_for(self, turn: _Turn) -> None:
+        """Wait until this client's earlier additions to the counter have ended."""
+        while not turn.is_set:
+            responses = turn.line.responses
+            if not await turn.wait(STALL_SECONDS) and turn.line.responses == responses:
+                # In an outage this raises, so that the timeouts do not add up.
+                await self._read()
 
     async def _add_on_server(
         self,
@@ -214,28 +253,25 @@ class Counter:
         return True
 
     async def _add_by_comparing(
-        self, amount: int, ttl: int | None, retry_of: OutcomeUnknown | None
+        self,
+        amount: int,
+        ttl: int | None,
+        retry_of: OutcomeUnknown | None,
+        turn: _Turn | None = None,
     ) -> int:
-        """Add with compare-and-set, which every release knows, and return the sum."""
+        """
+        Add with compare-and-set, which every release knows, and return the sum.
+
+        @param turn: the addition's turn, if it has waited for one already.
+        """
         if retry_of is not None:
             token, numbers = retries.parts_of("counter", retry_of)
             if not token.startswith(_ON_SERVER):  # such an addition was withdrawn
                 with retries.still_unknown(retry_of), suppress(Conflict):
                     return await self._write(token, _Write(*numbers), retry_of)
-        line = _lines.setdefault((id(self._context.client), self.key), _Line())
-        turn = Flag(self._context.reactor)
-        line.turns.append(turn)
-        try:
-            while line.turns[0] is not turn:
-                responses = line.responses
-                if not await turn.wait(STALL_SECONDS) and line.responses == responses:
-                    # In an outage this raises, so that the timeouts do not add up.
-                    await self._read()
-            return await self._add_in_turn(amount, ttl or 0, line)
-        finally:
-            line.turns.remove(turn)
-            if line.turns:
-                line.turns[0].set()
+        with nullcontext(turn) if turn else self._new_turn() as own:
+            await self._wait_for(own)
+            return await self._add_in_turn(amount, ttl or 0, own.line)
 
     async def _add_in_turn(self, amount: int, ttl: int, line: _Line) -> int:
         """Add `amount` in competition with other clients, and return the sum."""
