@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic
 from attrs import field, frozen
 
 from kvdb.client.errors import UnexpectedResponse
+from kvdb.client.pickling import loads_earlier_pickles
 from kvdb.client.value import Value as Value  # noqa: PLC0414 (exported)
 from kvdb.common.json_fields import parse_json
 from kvdb.former_names import keep_former_names
@@ -31,6 +32,7 @@ else:
     V_co = TypeVar("V_co", bound=bytes | None, covariant=True)
 
 
+@loads_earlier_pickles
 @frozen(slots=True)
 class KeyValue(Generic[V_co]):
     """
@@ -284,6 +286,7 @@ class Put:
     previous_value: bytes | None = None
 
 
+@loads_earlier_pickles
 @frozen(slots=True)
 class Delete:
     """
@@ -300,13 +303,14 @@ class Delete:
     previous_revision: int
     time: float
     previous_value: bytes | None = None
-    expired: bool = field(default=False, eq=False, kw_only=True)
+    expired: bool = field(default=False, eq=False, repr=False, kw_only=True)
 
 
 Event = Put | Delete
 """Any event that a watch delivers."""
 
 
+@loads_earlier_pickles
 @frozen(slots=True)
 class KeyChange:
     """
@@ -321,7 +325,7 @@ class KeyChange:
     revision: int
     value: bytes | None
     time: float | None
-    expired: bool = field(default=False, eq=False, kw_only=True)
+    expired: bool = field(default=False, eq=False, repr=False, kw_only=True)
 
 
 @frozen(slots=True)

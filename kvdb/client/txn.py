@@ -26,6 +26,7 @@ from attrs import field, frozen
 from kvdb.client import arguments
 from kvdb.client.arguments import Bytes, key_of, prefix_of, value_bytes
 from kvdb.client.network.addresses import Key
+from kvdb.client.pickling import loads_earlier_pickles
 from kvdb.common.json_fields import (
     LONG_FIELD_BYTES,
     added_by_escapes,
@@ -70,6 +71,7 @@ class Compare:
     relation: str = field(default="equal", kw_only=True)
 
 
+@loads_earlier_pickles
 @frozen(slots=True)
 class Put:
     """
@@ -83,7 +85,7 @@ class Put:
     key: Key
     value: Bytes | str
     lease: str | None = None
-    keep_lease: bool = field(default=False, kw_only=True)
+    keep_lease: bool = field(default=False, repr=False, kw_only=True)
 
 
 @frozen(slots=True)
