@@ -224,6 +224,19 @@ class Omitted:
 
 
 @frozen(slots=True)
+class Listed:
+    """
+    The result of the operation `list` in a transaction of `txn_json`.
+
+    @ivar entries: the first keys with the prefix, in order.
+    @ivar complete: False if there may be more keys.
+    """
+
+    entries: Sequence[KeyValue]
+    complete: bool
+
+
+@frozen(slots=True)
 class TxnResult:
     """
     The result of a transaction.
@@ -233,12 +246,12 @@ class TxnResult:
         revision if it changed nothing.
     @ivar results: for each operation that was applied: the revision of a `Put`, the
         number of keys deleted by a `Delete`, the key read by a `Get` or None if it does
-        not exist.
+        not exist, and `Listed` for a list.
     """
 
     succeeded: bool
     revision: int
-    results: Sequence[int | KeyValue[bytes] | Omitted | None]
+    results: Sequence[int | KeyValue[bytes] | Omitted | Listed | None]
 
 
 @frozen(slots=True)
@@ -597,12 +610,17 @@ def txn_of(value: Any, endpoint: str) -> TxnResult:
     return TxnResult(succeeded, fields.number("revision"), results)
 
 
-def _result_of(value: Any, endpoint: str) -> int | KeyValue[bytes] | Omitted | None:
+def _result_of(
+    value: Any, endpoint: str
+) -> int | KeyValue[bytes] | Omitted | Listed | None:
     if value is None:
         return None
     fields = _Fields(value, "a transaction", endpoint)
     if fields.maybe_flag("omitted"):
         return Omitted(fields.bytes_("key"))
+    if (complete := fields.maybe_flag("complete")) is not None:
+        entries = [_entry_of(item, endpoint) for item in fields.many("keys")]
+        return Listed(entries, complete)
     for name in ("deleted", "revision"):
         number = fields.maybe_number(name)
         if number is not None:

@@ -13,7 +13,7 @@ from kvdb.cli.keys.basic import entry_json, entry_line, read_input
 from kvdb.cli.runtime.console import CONFLICT, DONE
 from kvdb.cli.runtime.options import FILE_NAME, Command, Count
 from kvdb.cli.runtime.session import Session, short_job
-from kvdb.client.model import KeyValue, Omitted
+from kvdb.client.model import KeyValue, Listed, Omitted
 from kvdb.common.json_fields import DuplicateName, parse_json, text_field
 from kvdb.common.saved_text import syntax_hint
 
@@ -60,12 +60,20 @@ async def txn(session: Session, file: str, idempotency_key: str | None) -> int:
         for one in done.results:
             if isinstance(one, KeyValue):
                 session.write(entry_line(session, one) + b"\n")
+            elif isinstance(one, Listed):
+                for entry in one.entries:
+                    session.write(entry_line(session, entry) + b"\n")
+                more = "" if one.complete else ", and there may be more"
+                session.line(f"({len(one.entries)} listed{more})")
             else:
                 session.line(_result_text(one))
     return DONE if done.succeeded else CONFLICT
 
 
-def _result_json(result: int | KeyValue | Omitted | None) -> Any:
+def _result_json(result: int | KeyValue | Omitted | Listed | None) -> Any:
+    if isinstance(result, Listed):
+        keys = [entry_json(one) for one in result.entries]
+        return {"keys": keys, "complete": result.complete}
     if isinstance(result, KeyValue):
         return entry_json(result)
     if isinstance(result, Omitted):

@@ -154,6 +154,18 @@ def test_txn(shell: Shell, tmp_path: Path) -> None:
     assert shell.run("txn", str(tmp_path / "none"))[0] == 2
 
 
+def test_txn_prints_lists(shell):
+    lists = [{"list": "/", "limit": 1}, {"list": "/b", "keys_only": True}]
+    puts = [{"put": key, "value": "1"} for key in ("/a", "/b")]
+    body = json.dumps({"then": puts + lists}).encode()
+    status, out = shell.run("txn", input=body)
+    assert status == 0
+    assert out.endswith(b"/a\t1\n(1 listed, and there may be more)\n/b\n(1 listed)\n")
+    cut, whole = json.loads(shell.run("txn", "--json", input=body)[1])["results"][2:]
+    assert ([one["value"] for one in cut["keys"]], cut["complete"]) == (["1"], False)
+    assert ([one["key"] for one in whole["keys"]], whole["complete"]) == (["/b"], True)
+
+
 @define
 class FakeProcess:
     """@ivar sent: the seconds that it got to stop; it ends at once."""
