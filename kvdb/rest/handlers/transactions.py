@@ -16,12 +16,12 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any, Final
 
 from kvdb.activity.action import READ_TRANSACTION, Action, Keys
 from kvdb.common.json_fields import text_field
-from kvdb.database import Unavailable
+from kvdb.database import OutcomeUnknown, Unavailable
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Response, json_response
@@ -101,7 +101,10 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
     with after_commit(reads.has_changed or changes_leases), closing(reads):
         results = yield from _results(context, steps, reads)
     if wanted.ended_lease:
-        yield from finish_lease(context.database, wanted.ended_lease)
+        # The leader deletes the remaining keys if this member cannot.  After an error,
+        # a client might repeat the transaction, which has been applied.
+        with suppress(OutcomeUnknown):
+            yield from finish_lease(context.database, wanted.ended_lease)
     fields = {
         "revision": outcome.revision,
         "succeeded": bool(outcome.results[0]),

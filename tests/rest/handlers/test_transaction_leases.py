@@ -3,11 +3,13 @@
 import json
 
 import pytest
+from twisted.internet.defer import fail
 
+from kvdb.database import NoSpace, OutcomeUnknown
 from kvdb.rest.handlers import transactions
 from kvdb.store import leases, store_reads
 from kvdb.store.applying.removal import PREPARED_FROM_KEYS
-from kvdb.store.commands import Compact, GrantLease, Put, SetAlarm
+from kvdb.store.commands import Compact, EndLease, GrantLease, Put, SetAlarm
 from kvdb.store.releases import NEWEST
 from kvdb.store.transaction import MAX_ENDED_BYTES, MAX_ENDED_KEYS
 from tests.support.local_database import Server
@@ -128,6 +130,25 @@ def test_a_written_key_ends_with_the_lease_that_it_has_then(server, put, left):
     txn(server, TAKE)
     assert txn(server, {"then": [put | {"value": ""}], "end_lease": "7"})["succeeded"]
     assert state(server) == (set(), left)
+
+
+@pytest.mark.parametrize("error", [NoSpace, OutcomeUnknown])
+def test_a_committed_transaction_succeeds_if_its_lease_ends_later(
+    server, monkeypatch, error
+):
+    txn(server, TAKE)
+    fill(server, b"/a/", MAX_ENDED_KEYS, lease=7)
+    write = type(server.database).write
+
+    def refuse_parts(self, command):
+        is_part = isinstance(command, EndLease)
+        return fail(error("not now")) if is_part else write(self, command)
+
+    with monkeypatch.context() as full:
+        full.setattr(type(server.database), "write", refuse_parts)
+        done = txn(server, {"then": [{"delete": "/l/7"}], "end_lease": "7"})
+    assert done["results"] == [{"deleted": 1}]
+    assert server.database.store.leases.by_id[7].is_ending
 
 
 def listed(server, *before, **fields):
