@@ -28,6 +28,7 @@ from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.escaping import escaped
 from kvdb.transfer.exporter import ClusterSource, write_export
 from kvdb.transfer.formats.detection import DETECTION_BYTES, Format, detect_format
+from kvdb.transfer.formats.json_lines import EXPORT_FIELD
 from kvdb.transfer.key_source import KeySource
 
 
@@ -138,7 +139,8 @@ def export_keys(
 
 def _check_not_configuration(file: str) -> None:
     """
-    Refuse to replace a TOML, YAML or env file, which someone has probably written.
+    Refuse to replace a JSON, TOML, YAML or env file, which someone has probably
+    written.
     """
     start = b""  # the name decides if the file cannot be read
     with suppress(OSError), open(file, "rb") as opened:
@@ -146,9 +148,13 @@ def _check_not_configuration(file: str) -> None:
         if not start:
             return
     kind = detect_format(file, start)
-    # A file that `import` finds ambiguous has no format, but is configuration too.
-    has_settings = kind is None and re.search(rb"(?m)^(export )?[\w.-]+ *=", start)
-    if has_settings or kind in (Format.TOML, Format.YAML, Format.ENV):
+    if kind is None:  # `import` finds the file ambiguous, but it may have settings
+        has_settings = bool(re.search(rb"(?m)^(export )?[\w.-]+ *=", start))
+    elif kind is Format.JSON:  # which may be `{}`, or an export that was indented
+        has_settings = b":" in start and EXPORT_FIELD.encode() not in start
+    else:
+        has_settings = kind in (Format.TOML, Format.YAML, Format.ENV)
+    if has_settings:
         raise click.UsageError(
             f"--output would replace the configuration in {file} with JSON Lines."
             " Choose a name such as keys.jsonl.  To keep keys in git, commit such an"

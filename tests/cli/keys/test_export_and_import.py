@@ -549,6 +549,8 @@ def test_the_tables_of_toml_are_counted_before_it_is_parsed(shell, monkeypatch):
         (".env.local", "name=shop\n"),
         ("env.prod", "A=c:\\users\\\n"),
         ("settings", 'name = "shop"\n'),
+        ("app.json", '{"name": "shop"}'),
+        (".apprc", '{\n  "db": {"port": 5432}\n}\n'),
     ],
 )
 def test_an_export_replaces_no_configuration(shell, tmp_path, name, text):
@@ -563,6 +565,12 @@ def test_an_export_replaces_no_configuration(shell, tmp_path, name, text):
     other = new_shell()
     assert other.run("import", name)[0] == 0
     assert keys_of(other) == {b"/a": b"1"}
+
+
+@pytest.mark.parametrize("text", ["{}\n", '{\n  "kvdb_export": 1\n}\n'])
+def test_an_export_replaces_json_without_settings(shell, tmp_path, text):
+    (tmp_path / "keys.json").write_text(text)
+    assert shell.run("export", "--output", "keys.json")[0] == 0
 
 
 def test_an_export_spares_configuration_that_is_written_meanwhile(shell, tmp_path):
