@@ -826,6 +826,15 @@ def test_a_restarted_mapping_keeps_contents_that_are_newer(
     assert (dict(flags), flags.staleness) == ({"sale": b"off"}, float("inf"))
 
 
+@pytest.mark.parametrize("fault", ["stop", "freeze"])
+def test_a_mapping_asks_each_member_for_stale_data_in_one_timeout(cluster, fault):
+    for member in cluster.members.values():
+        getattr(member, fault)()
+    flags = cluster.client(timeout=10).watched_mapping("/flags/", allow_stale=True)
+    with pytest.raises(Unavailable):
+        cluster.run(flags.start(), 21)
+
+
 def test_a_mapping_with_a_short_timeout_gets_past_hung_members(cluster):
     cluster.run(cluster.client().put("/flags/sale", "on"))
     cluster.members[1].freeze()

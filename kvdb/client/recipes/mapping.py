@@ -319,9 +319,14 @@ class WatchedMapping(Service, SnapshotReader[T]):
 
     async def _list_stale(self) -> None:
         """List the keys of any member.  A hung one may use up the time of a call."""
-        for _ in self._context.calls.endpoints.urls[1:]:
-            with suppress(Unavailable):
+        unasked = set(self._context.calls.endpoints.urls)
+        for _ in range(len(unasked) - 1):
+            try:
                 return await self._list(stale=True)
+            except Unavailable as error:
+                unasked -= set(error.endpoint.split(","))
+                if not unasked:
+                    raise
         await self._list(stale=True)
 
     async def _list(self, stale: bool = False) -> None:
