@@ -26,9 +26,15 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from kvdb.client.errors import ClientError, LeaseLost, NotFound
+from kvdb.client.errors import (
+    ClientError,
+    LeaseLost,
+    NotFound,
+    OutcomeUnknown,
+    Unavailable,
+)
 from kvdb.client.logs import logger
-from kvdb.client.recipes.tasks import Tasks
+from kvdb.client.recipes.tasks import Tasks, sleep
 
 RENEWALS: Final = 3
 """How many times a kept lease is renewed within one time to live."""
@@ -50,6 +56,16 @@ LONGEST_PATIENCE: Final = 3.0
 
 FIRST_ATTEMPTS: Final = 3
 """The most requests that create or renew a kept lease before its block begins."""
+
+WITHDRAWAL_SECONDS: Final = 300.0
+"""
+Seconds for which a client tries to withdraw a request in doubt that creates a lease
+with keys.  If that request is applied after a longer outage, its keys last until they
+expire.
+"""
+
+WITHDRAWAL_PAUSE: Final = 0.5
+"""Seconds between two calls that withdraw a request in doubt."""
 
 Renew = Callable[[str, float, float], Coroutine[Any, Any, object]]
 """
@@ -189,13 +205,27 @@ class KeptLease:
 
     async def _end(self, lease: str, doubt: str = "") -> None:
         if doubt:
-            # The request that creates the lease and its keys may still be on its way.
-            # Whichever of the two comes second is refused for its idempotency key.
-            with suppress(ClientError):
-                ending = {"end_lease": lease}
-                await self._client.txn_json(ending, idempotency_key=doubt)
+            await self._withdraw(lease, doubt)
         with suppress(ClientError):  # the lease expires by itself
             await self._client.end_lease(lease)
+
+    async def _withdraw(self, lease: str, doubt: str) -> None:
+        """
+        Use up the idempotency key `doubt` of a request that creates `lease` with keys,
+        and that may still be on its way.  The later of the two writes is refused.
+        """
+        # Leases do not age in an outage, so afterwards the key of a failed attempt
+        # would keep others from a lock for a whole time to live.
+        deadline = self._reactor.seconds() + WITHDRAWAL_SECONDS
+        while self._reactor.seconds() < deadline:
+            try:
+                await self._client.txn_json({"end_lease": lease}, idempotency_key=doubt)
+            except (Unavailable, OutcomeUnknown):
+                await sleep(self._reactor, WITHDRAWAL_PAUSE)
+            except ClientError:
+                return  # the request was applied, or the cluster does not know it
+            else:
+                return
 
     def stop_renewing(self) -> None:
         """Stop the renewals.  From now on, passing time does not change `is_lost`."""

@@ -8,8 +8,13 @@ from kvdb.client.fallbacks.compound import FALLBACK_SECONDS
 from kvdb.client.network.calls import Calls
 from kvdb.client.testing import FakeCluster
 from kvdb.database import NotCapable
+from kvdb.http.responses import Problem
+from kvdb.http.tasks import Stepwise
+from kvdb.rest.handlers import leases as lease_handlers
+from kvdb.rest.handlers import transactions
 from kvdb.store import leases
 from kvdb.store.commands import AdvanceLeaseClock
+from kvdb.store.releases import LEASE_TRANSACTIONS, since
 from tests.client.earlier import refuse_compound
 
 spawn = Deferred.fromCoroutine
@@ -242,3 +247,79 @@ def test_keys_with_a_ttl_stop_no_worker(cluster, client, monkeypatch):
     queue = client.queue("/q")
     cluster.run(queue.put("job"))
     assert cluster.run(queue.claim(timeout=0)).value == b"job"
+
+
+@pytest.fixture
+def last_member_to_upgrade(cluster, monkeypatch):
+    """Member 1, which runs an earlier release, so that the others respond with 409."""
+    database = type(cluster.members[2]._database)
+    write = database.write
+
+    def refuse(self, command):
+        if since(command) >= LEASE_TRANSACTIONS:
+            return fail(NotCapable("not all members are upgraded", "Upgrade them."))
+        return write(self, command)
+
+    monkeypatch.setattr(database, "write", refuse)
+    return cluster.members[1]
+
+
+@pytest.mark.parametrize("fault", ["freeze", "stop"])
+@pytest.mark.parametrize("step", ["acquire", "release", "claim", "ack"])
+def test_no_step_fails_with_the_last_member_to_upgrade(
+    cluster, client, last_member_to_upgrade, monkeypatch, step, fault
+):
+    member, call = last_member_to_upgrade, Calls.call
+    lock, queue = client.semaphore("/l", 1, ttl=600), client.queue("/q", ttl=600)
+    cluster.run(queue.put("job"))
+
+    def fail_member(self, request, *more):
+        if b"_lease" in request.body:
+            member.freeze()
+            if fault == "stop":
+                cluster.reactor.callLater(0.1, member.stop)
+        return call(self, request, *more)
+
+    def run(name, work):
+        if name != step:
+            return cluster.run(work)
+        cluster.advance(FALLBACK_SECONDS)
+        monkeypatch.setattr(Calls, "call", fail_member)
+        return cluster.run(work, client._calls.attempt_timeout + 1)
+
+    assert run("acquire", lock.acquire())
+    run("release", lock.release())
+    assert cluster.run(client.count("/l")) == 0
+    assert run("ack", run("claim", queue.claim()).ack())
+    cluster.advance(10)
+    assert left(cluster) == (0, 0)
+
+
+def test_a_request_in_doubt_blocks_nobody_after_a_long_outage(cluster, client):
+    cluster.members[1].responses_to_lose = 1
+    cluster.members[2].latency = 1
+    acquiring = spawn(client.lock("/l", ttl=3600).acquire())
+    while cluster.members[1].responses_to_lose:
+        cluster.advance(0.001)
+    for member in cluster.members.values():
+        member.stop()
+    with pytest.raises(OutcomeUnknown):
+        cluster.run(acquiring)
+    cluster.advance(60)
+    for member in cluster.members.values():
+        member.start()
+    assert cluster.run(cluster.client().lock("/l").acquire(timeout=5))
+
+
+@pytest.mark.parametrize("status", [401, 403])
+def test_a_release_needs_no_right_to_the_lease(cluster, client, monkeypatch, status):
+    def deny(context, request, *leases):
+        if leases:
+            raise Problem(status, "another user has attached a key")
+        yield from ()
+
+    lock = cluster.run(client.lock("/l").__aenter__())
+    for handlers in transactions, lease_handlers:
+        monkeypatch.setattr(handlers, "check_leases", Stepwise(deny))
+    cluster.run(lock.release())
+    assert cluster.run(client.count("/l")) == 0

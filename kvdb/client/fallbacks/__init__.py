@@ -7,4 +7,5 @@ instead.
     addition      adds to a key; `kvdb.client.recipes.counter` has its fallback
     compound      transactions that also create a lease, end one, or list keys
     ignore_lease  writes that keep a key's lease, through etcd's API
+    withdrawal    settles a request in doubt before its fallback is sent
 """

@@ -7,15 +7,14 @@ any more, so its caller may add in another way.
 
 from __future__ import annotations
 
-import json
 from typing import Final
 
 from kvdb.client.errors import ClientError, OutcomeUnknown
+from kvdb.client.fallbacks.withdrawal import withdraw
 from kvdb.client.network.addresses import query
 from kvdb.client.network.calls import Attempts, Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
 from kvdb.common.integers import integer_in
-from kvdb.common.json_fields import text_field
 
 NOT_UPGRADED_STATUSES: Final = frozenset({401, 403, 404, 409})
 """
@@ -64,7 +63,7 @@ async def add(
         status = attempts.status if isinstance(error, OutcomeUnknown) else error.status
         if not attempts.unknown or is_about_integers(error):
             raise
-        if status in NOT_UPGRADED_STATUSES and await _withdraw(calls, key, attempts):
+        if status in NOT_UPGRADED_STATUSES and await withdraw(calls, key, attempts):
             return None
         if status not in (*NOT_UPGRADED_STATUSES, 422):
             raise
@@ -90,28 +89,6 @@ async def _repeat(calls: Calls, attempts: Attempts) -> HTTPResponse:
             raise
         # An earlier call has withdrawn it, and may have added in another way.
         raise attempts.given_up() from error
-
-
-async def _withdraw(calls: Calls, key: bytes, attempts: Attempts) -> bool:
-    """
-    Use up the idempotency key of an addition, with a write that changes nothing and
-    that every release knows.  Return False if the key was used already.
-
-    @raise OutcomeUnknown: neither is certain.
-    """
-    # The random number makes the write of another call differ, so only one succeeds.
-    unique = {"revision": int.from_bytes(calls.entropy(6), "big")}
-    never = {"relation": "less", "version": 0}
-    compares = [text_field("key", key) | one for one in (never, unique)]
-    body = json.dumps({"if": compares, "then": [text_field("delete", key)]}).encode()
-    headers = {**attempts.request.headers, "Content-Type": "application/json"}
-    try:
-        await calls.call(HTTPRequest("POST", "/_/txn", body, headers))
-    except ClientError as error:
-        if error.status == 422:
-            return False
-        raise attempts.given_up() from error
-    return True
 
 
 def is_about_integers(error: ClientError) -> bool:

@@ -3,6 +3,9 @@ The transactions of locks and recipes that also create a lease, end one, or list
 
 Members of release 0.6.0 and earlier refuse such a transaction.  This module then sends
 its steps one by one, so no recipe knows which release it talks to.
+
+Rule: if an attempt is in doubt, the single steps begin with a write that has the same
+idempotency key, so that the log applies only one of the two forms.
 """
 
 from __future__ import annotations
@@ -13,13 +16,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
 
-from kvdb.client import model
+from kvdb.client import arguments, model
 from kvdb.client.errors import ClientError, OutcomeUnknown, UnexpectedResponse
+from kvdb.client.fallbacks.withdrawal import withdraw
 from kvdb.client.leases import KeptLease
 from kvdb.client.network.calls import Attempts, Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
 from kvdb.client.recipes.retries import still_unknown
-from kvdb.client.txn import Compare, Encoded, Operation
+from kvdb.client.txn import Compare, Encoded, Operation, Put
 from kvdb.common.json_fields import text_field
 
 FALLBACK_SECONDS: Final = 60.0
@@ -28,11 +32,15 @@ FALLBACK_SECONDS: Final = 60.0
 _NOT_UPGRADED: Final = (400, 409)
 """The statuses from a member of an earlier release, and during an upgrade."""
 
-_SINGLE_STEPS_MAY_WORK: Final = (*_NOT_UPGRADED, 403, 422)
+_SINGLE_STEPS_MAY_WORK: Final = (*_NOT_UPGRADED, 401, 403, 422)
 """
-With 403, the client may lack only the right to list or to end the lease.  With 422, an
-earlier attempt may have used the idempotency key for the operations alone.
+With 401 or 403, the client may lack only the right to list or to end the lease.  With
+422, an earlier attempt may have used the idempotency key for the operations alone.
 """
+
+
+class _AlreadyApplied(Exception):
+    """A single step was refused, because the whole transaction has been applied."""
 
 
 class TxnClient(Protocol):
@@ -90,11 +98,16 @@ class Compound:
         Run a transaction whose operations use `lease`, and begin the lease's block if
         it has not begun.  The caller must end that block, whatever the outcome.
 
-        @param then: returns the operations, given the lease's id.
+        @param then: returns the operations, given the lease's id.  One is a `Put`.
         @raise NotFound: the lease has ended.
         """
 
-        async def one_by_one() -> model.TxnResult:
+        async def one_by_one(in_doubt: Attempts | None = None) -> model.TxnResult:
+            if in_doubt is not None:
+                put = next(one for one in then(lease.id) if isinstance(one, Put))
+                key = arguments.key_of("key", put.key)
+                if not await withdraw(self._calls, key, in_doubt):
+                    raise _AlreadyApplied
             if not lease._is_open:
                 await lease._begin(lease._create)
             return await self._client.txn(compares, then(lease.id))
@@ -133,27 +146,22 @@ class Compound:
         idempotency_key: str | None = None,
     ) -> model.TxnResult:
         """Run a transaction, and end a lease whether or not the compares hold."""
+        token = idempotency_key or self._calls.new_idempotency_key()
 
-        async def one_by_one() -> model.TxnResult:
+        async def one_by_one(_: object) -> model.TxnResult:
             client = self._client
             try:
-                result = await client.txn(
-                    compares, then, idempotency_key=idempotency_key
-                )
+                result = await client.txn(compares, then, idempotency_key=token)
             except ClientError as error:
-                if error.status != 422 or idempotency_key is None:
-                    raise
-                self._fall_back_until = -math.inf
-                raise OutcomeUnknown(
-                    "an earlier attempt was applied, and its outcome is unknown",
-                    idempotency_key,
-                ) from error
+                if error.status == 422:
+                    raise _AlreadyApplied from error
+                raise
             with suppress(ClientError):  # the lease expires by itself
                 await client.end_lease(lease)
             return result
 
         document, end = Encoded(compares, then, ()), {"end_lease": lease}
-        return (await self._run(document, None, end, idempotency_key, one_by_one)).txn
+        return (await self._run(document, None, end, token, one_by_one)).txn
 
     async def then_list(
         self,
@@ -167,7 +175,7 @@ class Compound:
             listed,
             {},
             idempotency_key,
-            lambda: self._client.txn((), then, idempotency_key=idempotency_key),
+            lambda _: self._client.txn((), then, idempotency_key=idempotency_key),
         )
 
     async def _run(
@@ -176,31 +184,38 @@ class Compound:
         listed: ListKeys | None,
         leases: dict[str, Any],
         idempotency_key: str | None,
-        one_by_one: Callable[[], Awaitable[model.TxnResult]],
+        one_by_one: Callable[[Attempts | None], Awaitable[model.TxnResult]],
     ) -> Done:
-        """Send `document` with the list and the fields `leases`, or else fall back."""
+        """
+        Send `document` with the list and the fields `leases`, or else fall back.
+
+        @param one_by_one: sends the single steps, given the attempts that are in doubt.
+        """
         calls, doubt = self._calls, None
+        headers = calls.idempotency(idempotency_key)
+        headers["Content-Type"] = "application/json"
+        request = HTTPRequest(
+            "POST", "/_/txn", _body(document, listed, leases), headers
+        )
+        attempts = Attempts(request)
         if calls.reactor.seconds() >= self._fall_back_until:
-            headers = calls.idempotency(idempotency_key)
-            headers["Content-Type"] = "application/json"
-            body = _body(document, listed, leases)
-            attempts = Attempts(HTTPRequest("POST", "/_/txn", body, headers))
-            # A member that lags may refuse what another has applied.  But as long as a
-            # member of an earlier release responds, none has applied it.
-            attempts.unsupported = frozenset({409})
             try:
-                response = await calls.call(attempts.request, attempts)
+                response = await calls.call(request, attempts)
             except ClientError as error:
                 doubt = error if isinstance(error, OutcomeUnknown) else None
                 status = attempts.status if doubt else error.status
-                if status not in ((400,) if doubt else _SINGLE_STEPS_MAY_WORK):
+                if status not in (_NOT_UPGRADED if doubt else _SINGLE_STEPS_MAY_WORK):
                     raise
                 if status in _NOT_UPGRADED:
                     self._fall_back_until = calls.reactor.seconds() + FALLBACK_SECONDS
             else:
                 return _done(response, listed is not None)
-        with still_unknown(doubt):
-            return Done(await one_by_one())
+        with suppress(_AlreadyApplied), still_unknown(doubt):
+            return Done(await one_by_one(attempts if doubt else None))
+        # So the cluster is upgraded, and any member that knows it has the outcome.
+        self._fall_back_until = -math.inf
+        attempts.unknown, attempts.unsupported = True, frozenset({409})
+        return _done(await calls.call(request, attempts), listed is not None)
 
 
 def _body(document: Encoded, listed: ListKeys | None, leases: dict[str, Any]) -> bytes:
