@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from attrs import define, field
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.access.rights import ANY_ROLE, Need, reads
@@ -21,7 +21,7 @@ from kvdb.etcd.calls import Caller, Pending
 from kvdb.etcd.messages import ResponseHeader
 from kvdb.etcd.permissions import Permissions, denial_for
 from kvdb.etcd.wire import first_field
-from kvdb.http.tasks import Steps, start
+from kvdb.http.tasks import Steps, Stepwise, start
 from kvdb.queries.deletion import Deletions
 from kvdb.queries.range_query import SortMemory
 from kvdb.rights.lease_rights import may_use
@@ -256,7 +256,7 @@ class Backend:
 
         return Pending(self.database.read_for, allowed)
 
-    @inlineCallbacks
+    @Stepwise
     def _check_leases(
         self, caller: Caller, needs: Sequence[Need], leases: Sequence[int]
     ) -> Steps[None]:
@@ -273,7 +273,7 @@ class Backend:
                 raise denial_for(principal)
             checked = principal
 
-    @inlineCallbacks
+    @Stepwise
     def keys_of_lease(self, lease: int, caller: Caller) -> Steps[list[bytes]]:
         """
         Return the keys attached to `lease`, pausing regularly so that other requests

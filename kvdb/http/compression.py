@@ -13,15 +13,14 @@ Rules:
 from __future__ import annotations
 
 import zlib
-from collections.abc import Generator
-from typing import Any, Final
+from typing import Final
 
 from attrs import define, evolve
-from twisted.internet.defer import Deferred, inlineCallbacks
 
 from kvdb.common.lanes import Turns
 from kvdb.former_names import keep_former_names
 from kvdb.http.responses import VARY, Response
+from kvdb.http.tasks import Steps, Stepwise
 
 MIN_BYTES: Final = 2048
 """The shortest response body that is compressed; shorter ones fit into two packets."""
@@ -74,8 +73,8 @@ class Compression:
             and accepts_gzip(accept_encoding)
         )
 
-    @inlineCallbacks
-    def compress(self, response: Response) -> Generator[Deferred[None], Any, Response]:
+    @Stepwise
+    def compress(self, response: Response) -> Steps[Response]:
         """Fire with a copy of `response` whose body is compressed with gzip."""
         self.running += 1
         try:

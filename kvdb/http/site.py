@@ -20,12 +20,12 @@ The number of connections is limited by `--max-connections`, bodies by
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Generator, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from heapq import nsmallest
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -351,9 +351,11 @@ class Site(server.Site):
             self.limit_hits.hit(Limit.CONNECTIONS)
             channel.loseConnection()
 
-    @inlineCallbacks
-    def finish(self, clock: Any) -> Generator[Deferred[Any], Any, None]:
+    def finish(self, clock: Any) -> Deferred[None]:
         """Close all connections, giving requests in flight `FINISH_SECONDS` to end."""
+        return Deferred.fromCoroutine(self._finish(clock))
+
+    async def _finish(self, clock: Any) -> None:
         if self.http2 is not None:
             self.http2.stop()
         for _ in range(int(FINISH_SECONDS / FINISH_STEP)):
@@ -362,7 +364,7 @@ class Site(server.Site):
                     channel.loseConnection()
             if not self.open:
                 break
-            yield deferLater(clock, FINISH_STEP)
+            await deferLater(clock, FINISH_STEP)
         self._stop_work()
         for channel in list(self.open):
             channel.transport.abortConnection()

@@ -1,9 +1,8 @@
 """
-Runs the generators of request handlers, as `inlineCallbacks` does, but without
-Deferreds.
+Runs the generators that serve requests.
 
-A handler under `inlineCallbacks` costs more CPU time than all the rest of a read.
-Under a `Task`, a generator may yield:
+A task needs no Deferred for a wait.  A coroutine does, and that costs more CPU time
+than all the rest of a read.  Under a `Task`, a generator may yield:
 
 * a function that takes a `Completion`, such as `Database.read_for`.  The task calls it
   with itself, and continues with the result or the error that it is given;
@@ -11,23 +10,30 @@ Under a `Task`, a generator may yield:
 * any other value, which it gets back at once.
 
 One generator calls another with `yield from`.
+
+Rules:
+
+* A cancelled task fails at every later wait.  So a clean-up must not wait: if it has
+  to write, it starts a task of its own, as `kvdb.etcd.services.queue` does.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from functools import update_wrapper
-from typing import Any, Generic, ParamSpec, TypeAlias, TypeVar
+from types import MethodType
+from typing import Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar, cast
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 P = ParamSpec("P")
+Q = ParamSpec("Q")
+S = TypeVar("S")
 T = TypeVar("T")
 
 Steps: TypeAlias = Generator[Any, Any, T]
-"""The return type of a generator whose result is a `T`, and which runs under
-`inlineCallbacks` or as a `Task`."""
+"""The return type of a generator whose result is a `T`, and which runs as a `Task`."""
 
 _Outcome = tuple[Any, BaseException | None]
 
@@ -154,8 +160,9 @@ def start(steps: Steps[T]) -> Deferred[T]:
 
 class Stepwise(Generic[P, T]):
     """
-    A decorator for a generator function.  As with `inlineCallbacks`, a call returns a
-    Deferred.  Other generators avoid that cost with `yield from function.steps(...)`.
+    A decorator for a generator function or method.  A call starts the generator as a
+    task, and returns a Deferred of its result.  For a function, another generator can
+    avoid that cost with `yield from function.steps(...)`.
 
     @ivar steps: the generator function.
     """
@@ -166,3 +173,9 @@ class Stepwise(Generic[P, T]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         return start(self.steps(*args, **kwargs))
+
+    def __get__(
+        self: Stepwise[Concatenate[S, Q], T], instance: S, owner: type | None = None
+    ) -> Callable[Q, Deferred[T]]:
+        """Bind a decorated method to `instance`, as Python does with a function."""
+        return cast(Any, self) if instance is None else MethodType(self, instance)

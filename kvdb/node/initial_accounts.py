@@ -15,12 +15,11 @@ administrator has done since.  These rules prevent that:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any
 
 from attrs import define, field
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -104,21 +103,20 @@ class InitialAccounts(RaftObserver):
     def ticked(self) -> None:
         if self.users and self._raft.leading and not self._is_working and self._next():
             self._is_working = True
-            self._create(self._raft.term).addErrback(self._fail)
+            Deferred.fromCoroutine(self._create(self._raft.term)).addErrback(self._fail)
 
     def _next(self) -> ChangeAccounts | None:
         """The command to propose now, if there is one."""
         command = next(missing_changes(self._store.accounts, self.users), None)
         return None if (self._raft.term, command) == self._given_up else command
 
-    @inlineCallbacks
-    def _create(self, term: int) -> Generator[Deferred[Any], Any, None]:
+    async def _create(self, term: int) -> None:
         check = partial(self._require_leadership, term)
         try:
-            yield self._requests.read_barrier()
+            await self._requests.read_barrier()
             while (command := self._next()) is not None:
                 try:
-                    outcome = yield self._requests.write_if(command, check)
+                    outcome = await self._requests.write_if(command, check)
                 except OutcomeUnknown:
                     self._given_up = term, command
                     raise

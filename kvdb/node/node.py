@@ -632,20 +632,22 @@ class Node(RaftObserver):
         idempotency_key: bytes = b"",
         replica: bool = False,
     ) -> Deferred[None]:
-        return self.membership.add(node_id, url, idempotency_key, replica)
+        return Deferred.fromCoroutine(
+            self.membership.add(node_id, url, idempotency_key, replica)
+        )
 
     def promote_member(
         self, node_id: int, idempotency_key: bytes = b""
     ) -> Deferred[None]:
-        return self.promotions.promote(node_id, idempotency_key)
+        return Deferred.fromCoroutine(self.promotions.promote(node_id, idempotency_key))
 
     def remove_member(
         self, node_id: int, idempotency_key: bytes = b""
     ) -> Deferred[None]:
-        return self.membership.remove(node_id, idempotency_key)
+        return Deferred.fromCoroutine(self.membership.remove(node_id, idempotency_key))
 
     def update_member(self, node_id: int, url: str) -> Deferred[None]:
-        return self.membership.update(node_id, url)
+        return Deferred.fromCoroutine(self.membership.update(node_id, url))
 
     def members(self) -> Mapping[int, Member]:
         return self.store.members

@@ -8,18 +8,17 @@ import struct
 from typing import Final
 
 from google_crc32c import extend as extend_crc32c
-from twisted.internet.defer import inlineCallbacks
 
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.common.lanes import Turns
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.range_query import CHECKED_AFTER
 from kvdb.store.ranges.range_view import RangeView
 
 _LENGTHS: Final = struct.Struct(">II")
 
 
-@inlineCallbacks
+@Stepwise
 def checksum(view: RangeView, turns: Turns) -> Steps[int]:
     """
     Compute the CRC-32C of all keys with their records, pausing regularly so that other

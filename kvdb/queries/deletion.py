@@ -21,7 +21,7 @@ from contextlib import AbstractContextManager
 from typing import Final
 
 from attrs import define, field, frozen
-from twisted.internet.defer import CancelledError, Deferred, inlineCallbacks
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -37,7 +37,7 @@ from kvdb.database import (
     Stopping,
     Unavailable,
 )
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.deletion_parts import Part, PartSize
 from kvdb.store.commands import EndLease, Outcome, OutcomeStatus, Reason
@@ -226,7 +226,7 @@ class _DeletionInParts:
     _deleted: int = 0
     _parts: int = 0
 
-    @inlineCallbacks
+    @Stepwise
     def run(self) -> Steps[None]:
         """Delete all parts, and notify the caller.  The Deferred never fails."""
         try:
@@ -332,7 +332,7 @@ def _partly_deleted(has_changed: bool = True) -> AbstractContextManager[None]:
     )
 
 
-@inlineCallbacks
+@Stepwise
 def end_lease(database: Database, lease_id: int) -> Steps[Outcome]:
     """
     End a lease, and delete its keys.

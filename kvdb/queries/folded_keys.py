@@ -15,11 +15,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from attrs import frozen
-from twisted.internet.defer import inlineCallbacks
 
 from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.common.lanes import Turns
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.range_query import count_keys
 from kvdb.store.ranges.range_view import RangeView
 
@@ -62,7 +61,7 @@ def scan_folded(
             break
 
 
-@inlineCallbacks
+@Stepwise
 def count_folded(
     view: RangeView, prefixes: Sequence[bytes], turns: Turns
 ) -> Steps[Sequence[FoldedPrefix]]:

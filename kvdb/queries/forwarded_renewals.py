@@ -28,7 +28,7 @@ from collections.abc import Sequence
 from typing import Final, Protocol
 
 from attrs import define, evolve, field
-from twisted.internet.defer import Deferred, inlineCallbacks, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
@@ -36,7 +36,7 @@ from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rules import UNRESTRICTED, Principal
 from kvdb.common.lanes import Turns
 from kvdb.database import Database, LeaderResponse, OutcomeUnknown, Unavailable
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries import renewals
 from kvdb.queries.renewal_codec import (
     MAX_CREDENTIAL_BYTES,
@@ -164,7 +164,7 @@ class RenewalForwarder:
                 leases = [lease for lease, _ in some]
                 self._call(credentials, leases).addBoth(self._settle, some)
 
-    @inlineCallbacks
+    @Stepwise
     def _call(
         self, credentials: Credentials, leases: Sequence[int]
     ) -> Steps[LeaderResponse]:
@@ -266,7 +266,7 @@ class RenewalServer:
     _guard: Guard | None
     _renewals: Renewals
 
-    @inlineCallbacks
+    @Stepwise
     def serve(self, data: bytes) -> Steps[bytes]:
         """Serve a follower's call, and return the response; an empty one declines."""
         try:
@@ -330,7 +330,7 @@ class RenewalServer:
             raise AccessDenied("the credentials are not those of a user")
         return succeed(found)
 
-    @inlineCallbacks
+    @Stepwise
     def _renew(
         self, principal: Principal, leases: Sequence[int]
     ) -> Steps[list[RenewalResult]]:

@@ -33,12 +33,12 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 from attrs import define, evolve, field, frozen
-from twisted.internet.defer import DeferredLock, DeferredSemaphore, inlineCallbacks
+from twisted.internet.defer import DeferredLock, DeferredSemaphore
 
 from kvdb.common.key_range import KeyRange
 from kvdb.common.lanes import Turns
 from kvdb.database import Unavailable
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.changed_view import ChangedView
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.ranges import range_part
@@ -162,7 +162,7 @@ class Slot:
     _memory: SortMemory
     is_taken: bool = False
 
-    @inlineCallbacks
+    @Stepwise
     def take(self, turns: Turns) -> Steps[None]:
         """
         Wait until the request has one of the limited permits to hold a large range
@@ -593,8 +593,7 @@ def count_keys(
     view: RangeView | ChangedView, keys: KeyRange, turns: Turns
 ) -> Steps[int]:
     """
-    Count the keys in a range, pausing regularly so that other requests can run.  An
-    `inlineCallbacks` generator calls this function with `yield from`.
+    Count the keys in a range, pausing regularly so that other requests can run.
     """
     counting = view.count(keys)
     while True:
@@ -612,8 +611,7 @@ def last_keys(
 ) -> Steps[KeyRange]:
     """
     Find an end of the range `keys` that has not many more than `count` keys, but no
-    fewer, unless it is the whole range.  An `inlineCallbacks` generator calls this
-    function with `yield from`.
+    fewer, unless it is the whole range.
     """
     # The estimates are useless for keys that the index has not counted.
     total = yield from count_keys(view, keys, turns)
@@ -626,7 +624,7 @@ def last_keys(
     return keys
 
 
-@inlineCallbacks
+@Stepwise
 def run_query(
     query: RangeQuery,
     view: RangeView | ChangedView,
@@ -750,7 +748,7 @@ def _wanted(query: RangeQuery, collector: _AnyCollector) -> int:
     return min(missing, range_part.PART_KEYS)
 
 
-@inlineCallbacks
+@Stepwise
 def run_query_patiently(
     query: RangeQuery, view: ChangedView, turns: Turns, memory: SortMemory, slot: Slot
 ) -> Steps[RangeResult]:

@@ -13,13 +13,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from twisted.internet.defer import inlineCallbacks
-
 from kvdb.access.rules import Principal
 from kvdb.common.key_range import range_at
 from kvdb.common.lanes import Turns
 from kvdb.database import Database
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.store.transaction import Operation, PutKey, Transaction
 
 
@@ -49,7 +47,7 @@ def may_use_all(principal: Principal) -> bool:
     return b"" in principal.write
 
 
-@inlineCallbacks
+@Stepwise
 def may_use(
     database: Database, turns: Turns, principal: Principal, *leases: int
 ) -> Steps[bool]:

@@ -22,18 +22,14 @@ from __future__ import annotations
 
 import errno
 import random
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, cast
 
 from attrs import evolve
 from twisted.application.service import MultiService, Service
-from twisted.internet.defer import (
-    Deferred,
-    inlineCallbacks,
-    maybeDeferred,
-)
+from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import (
     IListeningPort,
@@ -373,17 +369,19 @@ class NodeService(Service):
         if self._rejoiner is not None:
             yield from self._rejoiner.warnings()
 
-    @inlineCallbacks
-    def stopService(self) -> Generator[Deferred[Any], Any, None]:
+    def stopService(self) -> Deferred[None]:
         """Stop the node and close its peer connections."""
         super().stopService()
+        return Deferred.fromCoroutine(self._shut_down())
+
+    async def _shut_down(self) -> None:
         if self._rejoiner is not None:
             self._rejoiner.stop()
         if self.node is not None:
-            yield self.node.finish_backup()
+            await self.node.finish_backup()
             self.node.halt()
         if self.peers is not None:
-            yield maybeDeferred(self.peers.stopService)
+            await maybeDeferred(self.peers.stopService)
 
 
 class HTTPService(Service):
@@ -498,21 +496,23 @@ class HTTPService(Service):
         for warning in self._node_service.warnings():
             log.warn("WARNING: {warning}", warning=warning)
 
-    @inlineCallbacks
-    def stopService(self) -> Generator[Deferred[Any], Any, None]:
+    def stopService(self) -> Deferred[None]:
         """
         Hand over leadership, close the listeners, and finish the requests in flight.
         """
         super().stopService()
+        return Deferred.fromCoroutine(self._shut_down())
+
+    async def _shut_down(self) -> None:
         if self._rates is not None:
             self._rates.stop()
         node = self._node_service.node
         if node is not None:
-            yield node.hand_over()
+            await node.hand_over()
             node.end_watches()
         for listeners, site in self._servers:
-            yield listeners.close()
-            yield site.finish(self._reactor)
+            await listeners.close()
+            await site.finish(self._reactor)
 
 
 class Kvdb(MultiService):
@@ -721,17 +721,19 @@ class Kvdb(MultiService):
         )
         return True
 
-    @inlineCallbacks
-    def stopService(self) -> Generator[Deferred[Any], Any, None]:
+    def stopService(self) -> Deferred[None]:
         """Stop the child services one after the other, in reverse order."""
         Service.stopService(self)
+        return Deferred.fromCoroutine(self._shut_down())
+
+    async def _shut_down(self) -> None:
         self._host.notify(STOPPING)
         for service in reversed(list(self)):
             if service.running:
                 stopping = maybeDeferred(service.stopService)
                 stopping.addTimeout(STOP_SECONDS, self._host.reactor)
                 stopping.addErrback(_log_unclean_stop, service.name)
-                yield stopping
+                await stopping
         self._host.close()
 
 

@@ -9,16 +9,10 @@ learns of it, and refuse a log and a store that do not belong together.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Generator
-from typing import Any
 
 from attrs import evolve
 from twisted.application.service import Service
-from twisted.internet.defer import (
-    CancelledError,
-    Deferred,
-    inlineCallbacks,
-)
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 
 from kvdb.node.storage.founding_file import FoundingFile
@@ -273,16 +267,18 @@ class LogService(Service):
         self._unsynced.invalidate()
         return SyncFailed(f"{error}: {LOST}.  What to do: {REMEDY}")
 
-    @inlineCallbacks
-    def stopService(self) -> Generator[Deferred[Any], Any, None]:
+    def stopService(self) -> Deferred[None]:
         """Sync and close the log."""
         super().stopService()
+        return Deferred.fromCoroutine(self._shut_down())
+
+    async def _shut_down(self) -> None:
         if self.log is None:
             return
         try:
             if self._settings.node.sync_interval and self._unsynced is not None:
                 # Also waits for a sync in progress, whose caller alone gets an error.
-                yield self.log.sync()
+                await self.log.sync()
                 self._unsynced.end()
         except SyncFailed as error:
             log.error("{error}", error=error)

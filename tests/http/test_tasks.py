@@ -80,3 +80,19 @@ def test_a_cancelled_generator_still_learns_the_outcome_of_its_write():
     assert outcome_of(done) == [CancelledError]
     waiting.pop().callback("committed")
     assert learned == ["committed"]
+
+
+def test_a_decorated_method_gets_its_own_object():
+    class Account:
+        def __init__(self, balance):
+            self.balance = balance
+
+        @Stepwise
+        def plus(self, amount):
+            return self.balance + (yield amount)
+
+    small, large, amount = Account(1).plus, Account(100), Deferred()
+    done = small(amount)
+    assert outcome_of(Account.plus(large, 5)) == [105]
+    amount.callback(2)
+    assert outcome_of(done) == [3]

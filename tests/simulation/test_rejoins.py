@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 from attrs import evolve
+from twisted.internet.defer import Deferred
 
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.node.members.member_upkeep import MemberUpkeep
@@ -505,7 +506,7 @@ def test_a_readdressed_member_is_replaced_at_its_new_url(monkeypatch):
     lost.kill()
     # A simulated machine cannot move.  So the cluster records an unused URL, which
     # stands for the member's URL before `kvdbctl readdress`.
-    site.leader.node.membership.update(lost.node_id, old)
+    site.leader.node.update_member(lost.node_id, old)
     site.wait(1.0)
     with monkeypatch.context() as patch:
         patch.setattr(MemberUpkeep, "_record_moves", lambda self: None)
@@ -522,12 +523,14 @@ def test_a_successor_with_a_new_url_deletes_the_old_data():
     lost, membership = site.followers[0], site.leader.node.membership
     site.flip_bit(lost)
     lost.kill()
-    membership.update(lost.node_id, f"http://{address(lost.node_id)}:1")
+    site.leader.node.update_member(lost.node_id, f"http://{address(lost.node_id)}:1")
     site.wait(1.0)
     removal = ConfChangeType.REMOVE_NODE
-    membership.propose(removal, lost.node_id, "", b"", lambda: 0, replaces=True)
+    Deferred.fromCoroutine(
+        membership.propose(removal, lost.node_id, "", b"", lambda: 0, replaces=True)
+    )
     site.until(lambda: 4 in membership.store.members)
-    membership.update(4, peer_url(lost.node_id))
+    site.leader.node.update_member(4, peer_url(lost.node_id))
     site.wait(1.0)
     assert set_aside(lost.filesystem, DATA)
     instance_id = membership.store.replacements[lost.node_id].instance_id

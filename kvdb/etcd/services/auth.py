@@ -18,7 +18,6 @@ from functools import partial
 from typing import Any, Final
 
 from attrs import define
-from twisted.internet.defer import inlineCallbacks
 
 from kvdb.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
 from kvdb.access.rights import ADMIN
@@ -66,7 +65,7 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.permissions import check_all
 from kvdb.etcd.services.kv import check_outcome
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.store.access.account_change import (
     AccountChange,
     ChangeAccounts,
@@ -222,7 +221,7 @@ class Auth:
 
     # Changes.
 
-    @inlineCallbacks
+    @Stepwise
     def _request_change(
         self,
         to_command: Callable[[Any], ChangeAccounts],
@@ -255,7 +254,7 @@ class Auth:
         outcome = yield self.backend.database.write(command)
         check_outcome(outcome)
 
-    @inlineCallbacks
+    @Stepwise
     def add_user(self, request: AuthUserAddRequest, caller: Caller) -> _Steps:
         """
         Serve `UserAdd`: create a user, with a password unless the request says not to.
@@ -271,7 +270,7 @@ class Auth:
         yield from self._propose(command)
         return AuthUserAddResponse(header=self.backend.header())
 
-    @inlineCallbacks
+    @Stepwise
     def change_password(
         self, request: AuthUserChangePasswordRequest, caller: Caller
     ) -> _Steps:
@@ -315,7 +314,7 @@ class Auth:
 
     # Tokens.
 
-    @inlineCallbacks
+    @Stepwise
     def authenticate(self, request: AuthenticateRequest, caller: Caller) -> _Steps:
         """Serve `Authenticate`: exchange a user's name and password for a token."""
         guard = self.backend.permissions.guard
@@ -343,7 +342,7 @@ class Auth:
         token = guard.token_of(request.name)
         return AuthenticateResponse(header=self.backend.header(), token=token)
 
-    @inlineCallbacks
+    @Stepwise
     def rotate_key(self, request: AuthEnableRequest, caller: Caller) -> _Steps:
         """
         Serve kvdb's own call `auth/rotate-key`: discard the key that signs tokens,
@@ -368,7 +367,7 @@ class Auth:
 
     # Reading.
 
-    @inlineCallbacks
+    @Stepwise
     def _read_accounts(self, caller: Caller, **allowed: str) -> _Steps:
         """
         Return the table of users and roles after a read barrier.
@@ -386,7 +385,7 @@ class Auth:
             check_all(principal, [ADMIN])
         return accounts
 
-    @inlineCallbacks
+    @Stepwise
     def status(self, request: AuthStatusRequest, caller: Caller) -> _Steps:
         """
         Serve `AuthStatus`: report whether authentication is enabled.  Any client may
@@ -401,7 +400,7 @@ class Auth:
             authRevision=accounts.state.revision,
         )
 
-    @inlineCallbacks
+    @Stepwise
     def user(self, request: AuthUserGetRequest, caller: Caller) -> _Steps:
         """Serve `UserGet`: return the names of a user's roles."""
         accounts = yield self._read_accounts(caller, user=request.name)
@@ -411,14 +410,14 @@ class Auth:
         roles = [role.decode() for role in user.roles]
         return AuthUserGetResponse(header=self.backend.header(), roles=roles)
 
-    @inlineCallbacks
+    @Stepwise
     def users(self, request: AuthUserListRequest, caller: Caller) -> _Steps:
         """Serve `UserList`: return the names of all users, sorted."""
         accounts = yield self._read_accounts(caller)
         users = [name.decode() for name in sorted(accounts.users)]
         return AuthUserListResponse(header=self.backend.header(), users=users)
 
-    @inlineCallbacks
+    @Stepwise
     def role(self, request: AuthRoleGetRequest, caller: Caller) -> _Steps:
         """Serve `RoleGet`: return the ranges of keys that a role may read or write."""
         accounts = yield self._read_accounts(caller, role=request.role)
@@ -435,7 +434,7 @@ class Auth:
         ]
         return AuthRoleGetResponse(header=self.backend.header(), perm=perm)
 
-    @inlineCallbacks
+    @Stepwise
     def roles(self, request: AuthRoleListRequest, caller: Caller) -> _Steps:
         """Serve `RoleList`: return the names of all roles, sorted."""
         accounts = yield self._read_accounts(caller)

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from attrs import define
-from twisted.internet.defer import inlineCallbacks
 from twisted.logger import Logger
 
 from kvdb.access.rights import ADMIN, ANY_ROLE
@@ -34,7 +33,7 @@ from kvdb.etcd.messages import (
     MemberUpdateResponse,
     ResponseHeader,
 )
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.store import commands
 from kvdb.store.membership.peer_urls import read_url, url_problem
 
@@ -95,7 +94,7 @@ class Cluster:
     def _members(self) -> list[Member]:
         return [self._member(one) for one in self.backend.database.members().values()]
 
-    @inlineCallbacks
+    @Stepwise
     def list(
         self, request: MemberListRequest, caller: Caller
     ) -> Steps[MemberListResponse]:
@@ -108,7 +107,7 @@ class Cluster:
             yield self.backend.allow_stale(caller, [ANY_ROLE])
         return MemberListResponse(header=self._header(), members=self._members())
 
-    @inlineCallbacks
+    @Stepwise
     def add(
         self, request: MemberAddRequest, caller: Caller
     ) -> Steps[MemberAddResponse]:
@@ -139,7 +138,7 @@ class Cluster:
             members=self._members(),
         )
 
-    @inlineCallbacks
+    @Stepwise
     def _add(self, url: str, is_replica: bool) -> Steps[int]:
         """Add a member under the next unused id, and return that id."""
         database = self.backend.database
@@ -164,7 +163,7 @@ class Cluster:
             if member.id != node_id and read_url(member.url)[1:] == read_url(url)[1:]:
                 raise errors.peer_url_exists()
 
-    @inlineCallbacks
+    @Stepwise
     def remove(
         self, request: MemberRemoveRequest, caller: Caller
     ) -> Steps[MemberRemoveResponse]:
@@ -173,7 +172,7 @@ class Cluster:
         yield self.backend.database.remove_member(self.backend.node_of(request.ID))
         return MemberRemoveResponse(header=self._header(), members=self._members())
 
-    @inlineCallbacks
+    @Stepwise
     def update(
         self, request: MemberUpdateRequest, caller: Caller
     ) -> Steps[MemberUpdateResponse]:
@@ -187,7 +186,7 @@ class Cluster:
         yield self.backend.database.update_member(node_id, url)
         return MemberUpdateResponse(header=self._header(), members=self._members())
 
-    @inlineCallbacks
+    @Stepwise
     def promote(
         self, request: MemberPromoteRequest, caller: Caller
     ) -> Steps[MemberPromoteResponse]:

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from attrs import define, evolve, field
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvdb.access.rights import Need, reads, writes
@@ -30,7 +30,7 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.services.kv import check_outcome, key_value
 from kvdb.etcd.services.queue import Queue, created_at
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.store.commands import Outcome
 from kvdb.store.transaction import PutKey, Transaction
 
@@ -68,7 +68,7 @@ class Elections:
             prefix + "Resign": self.resign,
         }
 
-    @inlineCallbacks
+    @Stepwise
     def campaign(
         self, request: CampaignRequest, caller: Caller
     ) -> Steps[CampaignResponse]:
@@ -108,7 +108,7 @@ class Elections:
         done: Deferred[Any] = self.backend.database.write(command)
         return done.addCallback(_check_held)
 
-    @inlineCallbacks
+    @Stepwise
     def proclaim(
         self, request: ProclaimRequest, caller: Caller
     ) -> Steps[ProclaimResponse]:
@@ -122,7 +122,7 @@ class Elections:
         )
         return ProclaimResponse(header=self.backend.header(outcome.revision))
 
-    @inlineCallbacks
+    @Stepwise
     def leader(self, request: LeaderRequest, caller: Caller) -> Steps[LeaderResponse]:
         """Serve `Leader`: return the key and value of an election's current leader."""
         queue = Queue(self.backend, request.name)
@@ -132,7 +132,7 @@ class Elections:
             raise EtcdError(Code.UNKNOWN, "election: no leader")
         return LeaderResponse(header=self.backend.header(), kv=key_value(found))
 
-    @inlineCallbacks
+    @Stepwise
     def resign(self, request: ResignRequest, caller: Caller) -> Steps[ResignResponse]:
         """Serve `Resign`: delete the leader's key, so that the next contender leads."""
         leader = _check_leader(request)

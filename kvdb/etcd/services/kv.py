@@ -10,7 +10,7 @@ from itertools import chain
 from typing import Any, Final
 
 from attrs import define
-from twisted.internet.defer import CancelledError, Deferred, inlineCallbacks
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from kvdb.access.rights import ADMIN, Need, reads, writes
@@ -30,7 +30,7 @@ from kvdb.etcd.messages import (
     RangeRequest,
 )
 from kvdb.etcd.wire import encode_counts, encode_kvs, encode_previous, kv_encoder
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.deletion import delete_range
 from kvdb.queries.range_query import (
@@ -282,7 +282,7 @@ class KV:
             raise errors.future_revision()
         return revision
 
-    @inlineCallbacks
+    @Stepwise
     def _read_range(self, request: RangeRequest) -> Steps[UnaryResponse]:
         """
         Read the range of `request` and build the response, pausing regularly so that
@@ -391,7 +391,7 @@ class KV:
             return self.backend.encoded_header(outcome.absent_at)
         return self.backend.encoded_header(outcome.revision) + _ONE_DELETED
 
-    @inlineCallbacks
+    @Stepwise
     def _delete_range(
         self, request: DeleteRangeRequest, caller: Caller
     ) -> Steps[UnaryResponse]:
@@ -450,7 +450,7 @@ class KV:
 
     # Compact.
 
-    @inlineCallbacks
+    @Stepwise
     def compact(
         self, request: CompactionRequest, caller: Caller
     ) -> Steps[CompactionResponse]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from attrs import Factory, define, field
-from twisted.internet.defer import inlineCallbacks, maybeDeferred
+from twisted.internet.defer import maybeDeferred
 from twisted.python.failure import Failure
 
 from kvdb.access.rights import ANY_ROLE, reads
@@ -31,7 +31,7 @@ from kvdb.etcd.messages import (
 )
 from kvdb.etcd.permissions import denial_for
 from kvdb.etcd.services.kv import check_outcome
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.deletion import end_lease
 from kvdb.queries.forwarded_renewals import RenewalForwarder
 from kvdb.queries.renewal_codec import (
@@ -81,7 +81,7 @@ class Leases:
             prefix + "LeaseLeases": self.leases,
         }
 
-    @inlineCallbacks
+    @Stepwise
     def grant(
         self, request: LeaseGrantRequest, caller: Caller
     ) -> Steps[LeaseGrantResponse]:
@@ -100,7 +100,7 @@ class Leases:
             header=self.backend.header(), ID=signed(lease), TTL=ttl
         )
 
-    @inlineCallbacks
+    @Stepwise
     def revoke(
         self, request: LeaseRevokeRequest, caller: Caller
     ) -> Steps[LeaseRevokeResponse]:
@@ -120,7 +120,7 @@ class Leases:
             self.backend, self._renewals, responses, caller, forwarder=self.forwarder
         )
 
-    @inlineCallbacks
+    @Stepwise
     def time_to_live(
         self, request: LeaseTimeToLiveRequest, caller: Caller
     ) -> Steps[LeaseTimeToLiveResponse]:
@@ -145,7 +145,7 @@ class Leases:
             response.keys.extend(keys)
         return response
 
-    @inlineCallbacks
+    @Stepwise
     def leases(self, request: LeaseLeasesRequest, caller: Caller) -> Steps[bytes]:
         """
         Serve `LeaseLeases`: list the leases in the order in which they were granted.  A

@@ -7,7 +7,6 @@ from __future__ import annotations
 from typing import Any
 
 from attrs import define
-from twisted.internet.defer import inlineCallbacks
 
 from kvdb.access.rights import reads, writes
 from kvdb.common.key_range import one_key
@@ -16,7 +15,7 @@ from kvdb.etcd.calls import Caller, Services
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.messages import LockRequest, LockResponse, UnlockRequest, UnlockResponse
 from kvdb.etcd.services.queue import Queue
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.store.commands import Delete, OutcomeStatus
 
 
@@ -30,7 +29,7 @@ class Locks:
         """Return the handlers of the service `Lock`, by the full name of the method."""
         return {"v3lockpb.Lock/Lock": self.lock, "v3lockpb.Lock/Unlock": self.unlock}
 
-    @inlineCallbacks
+    @Stepwise
     def lock(self, request: LockRequest, caller: Caller) -> Steps[Any]:
         """
         Serve `Lock`: wait until the client holds the lock.  The key in the response
@@ -44,7 +43,7 @@ class Locks:
         caller.note_write(place.created)
         return LockResponse(header=self.backend.header(), key=place.key)
 
-    @inlineCallbacks
+    @Stepwise
     def unlock(self, request: UnlockRequest, caller: Caller) -> Steps[Any]:
         """Serve `Unlock`: release a lock by deleting the key that `Lock` returned."""
         if not request.key:

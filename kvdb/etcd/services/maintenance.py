@@ -15,7 +15,6 @@ from functools import partial
 from typing import Final
 
 from attrs import define
-from twisted.internet.defer import inlineCallbacks
 from twisted.logger import Logger
 
 from kvdb.access.rights import ADMIN, ANY_ROLE
@@ -46,7 +45,7 @@ from kvdb.etcd.paced import Messages, PacedCall
 from kvdb.etcd.services.kv import check_outcome
 from kvdb.etcd.version import VERSION, cluster_version
 from kvdb.health import EFFECTS, Condition
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.checksum import checksum
 from kvdb.store.commands import OutcomeStatus, SetAlarm
 
@@ -86,7 +85,7 @@ class Maintenance:
             prefix + "MoveLeader": self.move_leader,
         }
 
-    @inlineCallbacks
+    @Stepwise
     def status(self, request: StatusRequest, caller: Caller) -> Steps[StatusResponse]:
         """Serve `Status`: report this member's version, size, Raft state and faults."""
         yield self.backend.permissions.check_here(caller, [ANY_ROLE])
@@ -120,7 +119,7 @@ class Maintenance:
 
     # Alarms.
 
-    @inlineCallbacks
+    @Stepwise
     def alarm(self, request: AlarmRequest, caller: Caller) -> Steps[AlarmResponse]:
         """
         Serve `Alarm`: list, activate or deactivate alarms.
@@ -166,7 +165,7 @@ class Maintenance:
             for member, kind in dict.fromkeys(found)
         ]
 
-    @inlineCallbacks
+    @Stepwise
     def defragment(
         self, request: DefragmentRequest, caller: Caller
     ) -> Steps[DefragmentResponse]:
@@ -180,7 +179,7 @@ class Maintenance:
 
     # Checksums.
 
-    @inlineCallbacks
+    @Stepwise
     def hash(self, request: HashRequest, caller: Caller) -> Steps[HashResponse]:
         """Serve `Hash`: return a checksum of all keys that this member has now."""
         yield self.backend.allow_stale(caller, [ADMIN])
@@ -189,7 +188,7 @@ class Maintenance:
         value = yield checksum(view, self.backend.turns)
         return HashResponse(header=header, hash=value)
 
-    @inlineCallbacks
+    @Stepwise
     def hash_kv(self, request: HashKVRequest, caller: Caller) -> Steps[HashKVResponse]:
         """Serve `HashKV`: return a checksum of all keys, now or at a past revision."""
         yield self.backend.allow_stale(caller, [ADMIN])
@@ -210,7 +209,7 @@ class Maintenance:
 
     # Leadership.
 
-    @inlineCallbacks
+    @Stepwise
     def move_leader(
         self, request: MoveLeaderRequest, caller: Caller
     ) -> Steps[MoveLeaderResponse]:

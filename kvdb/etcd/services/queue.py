@@ -20,7 +20,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from attrs import define, evolve, frozen
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvdb.access.rights import reads, writes
@@ -38,7 +38,7 @@ from kvdb.etcd.backend import Backend, unsigned
 from kvdb.etcd.calls import Caller
 from kvdb.etcd.errors import Code, EtcdError
 from kvdb.etcd.services.kv import check_outcome
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.range_query import Found, RangeQuery, run_query
 from kvdb.store.commands import GrantLease, Outcome
@@ -137,7 +137,7 @@ class Queue:
         """The range that holds the keys of all contenders in this queue."""
         return with_prefix(self.name + b"/")
 
-    @inlineCallbacks
+    @Stepwise
     def join(self, lease: int, value: bytes = b"") -> Steps[Place]:
         """
         Enter a contender in the queue for the lock or election: create its key, or find
@@ -185,7 +185,7 @@ class Queue:
         writing.addBoth(written)
         return waiting
 
-    @inlineCallbacks
+    @Stepwise
     def wait(self, place: Place, caller: Caller) -> Steps[None]:
         """
         Wait until the contender at `place` is the first in the queue, and so holds the
@@ -229,7 +229,7 @@ class Queue:
         turn: Deferred[Any] = self.backend.turns.turn()
         return turn.addCallback(lambda _: self._first(True, most_create))
 
-    @inlineCallbacks
+    @Stepwise
     def oldest(self, caller: Caller | None = None) -> Steps[Found | None]:
         """
         Find the key and record of the contender that holds the lock or leads.

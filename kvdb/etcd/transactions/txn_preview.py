@@ -16,14 +16,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from twisted.internet.defer import inlineCallbacks
-
 from kvdb.common.key_range import KeyRange
 from kvdb.etcd.backend import Backend, range_of
 from kvdb.etcd.messages import RangeRequest
 from kvdb.etcd.transactions import txn_response
 from kvdb.etcd.transactions.txn_plan import Plan, WithPrevious
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries import range_query
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Outcome, OutcomeStatus
@@ -47,7 +45,7 @@ def always_fits(backend: Backend, plan: Plan) -> bool:
     return most_bytes <= txn_response.MAX_RESPONSE_BYTES
 
 
-@inlineCallbacks
+@Stepwise
 def check_response_size(backend: Backend, plan: Plan) -> Steps[None]:
     """
     Check that a transaction's response would not be too large in the present state.

@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from attrs import define, field
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 
 from kvdb.common.key_range import KeyRange
 from kvdb.etcd import errors, limit_errors
@@ -34,7 +34,7 @@ from kvdb.etcd.wire import (
     first_field,
     nested,
 )
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.after_commit import after_commit
 from kvdb.queries.changed_view import ChangedView
 from kvdb.queries.range_query import (
@@ -282,7 +282,7 @@ class _Responder:
             self._add_records(read, result.records)
             _add_counts(read, result)
 
-    @inlineCallbacks
+    @Stepwise
     def read_long_ranges(self) -> Steps[None]:
         """Put all remaining `ranges` into the response, and close their views."""
         turns, memory = self.backend.turns, self.backend.sorting

@@ -18,14 +18,12 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
 
 from attrs import define, field
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
-from twisted.python.failure import Failure
 
 from kvdb.database import MembershipRefused, NotCaughtUp
 from kvdb.node.health.disk_health import DiskHealth
@@ -298,7 +296,7 @@ class MemberUpkeep(RaftObserver):
         return self.membership.capabilities.has(COMMAND_VERSIONS[SetMember])
 
     def _start_task(
-        self, what: str, node: int, begin: Callable[[], Deferred[Any]]
+        self, what: str, node: int, begin: Callable[[], Awaitable[object]]
     ) -> None:
         """
         Start a membership task, such as a promotion, by calling `begin`, unless the
@@ -309,14 +307,17 @@ class MemberUpkeep(RaftObserver):
             return
         self._in_flight.add((what, node))
 
-        def ended(result: object) -> None:
-            self._in_flight.discard((what, node))
-            if isinstance(result, Failure):
+        async def run() -> None:
+            try:
+                await begin()
+            except Exception as error:
                 log.info(
                     "could not {what} member {node}, will retry: {reason}",
                     what=what,
                     node=node,
-                    reason=result.getErrorMessage(),
+                    reason=str(error),
                 )
+            finally:
+                self._in_flight.discard((what, node))
 
-        begin().addBoth(ended)
+        Deferred.fromCoroutine(run())

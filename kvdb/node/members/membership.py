@@ -24,11 +24,10 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
-from typing import Any, Final, Protocol
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import Final, Protocol
 
 from attrs import define, field
-from twisted.internet.defer import Deferred, fail, inlineCallbacks
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
@@ -125,20 +124,19 @@ class Membership(RaftObserver):
 
     # Proposing changes.
 
-    def add(
+    async def add(
         self, node_id: int, url: str, idempotency_key: bytes, replica: bool = False
-    ) -> Deferred[None]:
+    ) -> None:
         """
         Propose a new member, which joins as a learner (see `Database.add_member`).
         """
         problem = url_problem(url)
         if problem is not None:
-            return fail(MembershipRefused(f"a member needs a peer URL: {problem}"))
+            raise MembershipRefused(f"a member needs a peer URL: {problem}")
         change = ConfChangeType.ADD_LEARNER_NODE
-        return self.propose(change, node_id, url, idempotency_key, lambda: 0, replica)
+        await self.propose(change, node_id, url, idempotency_key, lambda: 0, replica)
 
-    @inlineCallbacks
-    def update(self, node_id: int, url: str) -> Generator[Deferred[Any], Any, None]:
+    async def update(self, node_id: int, url: str) -> None:
         """
         Propose `url` as the new peer URL of the member `node_id` (see
         `Database.update_member`).
@@ -146,14 +144,11 @@ class Membership(RaftObserver):
         problem = url_problem(url)
         if problem is not None:
             raise MembershipRefused(f"a member needs a peer URL: {problem}")
-        outcome = yield self.requests.write(SetMember(node_id, url))
+        outcome = await self.requests.write(SetMember(node_id, url))
         if outcome.status is OutcomeStatus.REFUSED:
             raise self._refused(outcome, node_id, url)
 
-    @inlineCallbacks
-    def remove(
-        self, node_id: int, idempotency_key: bytes
-    ) -> Generator[Deferred[Any], Any, None]:
+    async def remove(self, node_id: int, idempotency_key: bytes) -> None:
         """
         Propose the removal of a member, unless the remaining voters could not form a
         majority (see `Database.remove_member`).
@@ -170,10 +165,10 @@ class Membership(RaftObserver):
         if node_id == self.raft.leader and len(self.voters()) > 1:
             # Removing the leader itself would leave the cluster without a leader for an
             # election timeout.
-            yield self.leadership.transfer(None)
+            await self.leadership.transfer(None)
         change = ConfChangeType.REMOVE_NODE
         try:
-            yield self.propose(change, node_id, "", idempotency_key, check)
+            await self.propose(change, node_id, "", idempotency_key, check)
         except OutcomeUnknown:
             # A member that removes itself may never apply the change, but another
             # member's report proves that the removal succeeded.
@@ -223,8 +218,7 @@ class Membership(RaftObserver):
         """
         return voters_of(self.store.conf_state)
 
-    @inlineCallbacks
-    def propose(
+    async def propose(
         self,
         kind: ConfChangeType,
         node_id: int,
@@ -233,9 +227,9 @@ class Membership(RaftObserver):
         check: Callable[[], int],
         replica: bool = False,
         replaces: bool = False,
-    ) -> Generator[Deferred[Outcome], Outcome, None]:
+    ) -> None:
         """
-        Propose a membership change.  The result fires once the change is applied.
+        Propose a membership change, and wait until it is applied.
 
         @param check: validates the change against what this member knows now.  It
             raises `DatabaseError`, or returns the match index of the learner that is
@@ -269,7 +263,7 @@ class Membership(RaftObserver):
             single = ConfChangeSingle(kind, node_id)
             return encode_conf_change(ConfChangeV2((single,), context=context))
 
-        outcome = yield self.requests.propose_change(encode)
+        outcome = await self.requests.propose_change(encode)
         if outcome.status is OutcomeStatus.REFUSED:
             raise self._refused(outcome, node_id, url)
 

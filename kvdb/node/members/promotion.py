@@ -18,13 +18,13 @@ Rules:
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from attrs import define
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 
 from kvdb.database import (
     DatabaseError,
@@ -67,20 +67,17 @@ class Promotions:
     upkeep: MemberUpkeep
     leader_calls: LeaderCalls
 
-    @inlineCallbacks
-    def promote(
-        self, node_id: int, idempotency_key: bytes
-    ) -> Generator[Deferred[Any], Any, None]:
+    async def promote(self, node_id: int, idempotency_key: bytes) -> None:
         """Make a voter of the replica `node_id` (see `Database.promote_member`)."""
         membership = self.membership
         member = membership.member(node_id)
         membership.capabilities.require(REPLICAS_VERSION)
         if member.replica:
-            yield self._call_leader(node_id, idempotency_key)
+            await self._call_leader(node_id, idempotency_key)
             # Let this member's own list show the new voter.  The promotion is
             # committed, so a failure to wait for it must not fail the request.
             with suppress(DatabaseError):
-                yield self.read_barrier()
+                await self.read_barrier()
         elif member.learner:
             raise NotCaughtUp(
                 f"member {node_id} is still joining",
@@ -88,16 +85,13 @@ class Promotions:
             )
         elif idempotency_key:
             # The store knows whether an earlier attempt with this key has promoted it.
-            yield self._propose(node_id, idempotency_key)
+            await self._propose(node_id, idempotency_key)
         else:
             raise NotALearner(f"member {node_id} is not a learner")
 
-    @inlineCallbacks
-    def _call_leader(
-        self, node_id: int, idempotency_key: bytes
-    ) -> Generator[Deferred[Any], Any, None]:
+    async def _call_leader(self, node_id: int, idempotency_key: bytes) -> None:
         request = _REQUEST.pack(node_id) + idempotency_key
-        response = yield self.leader_calls.call(request, PROMOTION)
+        response = await self.leader_calls.call(request, PROMOTION)
         if response.body == _DONE:
             return
         error = _decode_error(response.body)
@@ -106,26 +100,28 @@ class Promotions:
             raise OutcomeUnknown("the leader has not confirmed the promotion", RETRY)
         raise error
 
-    @inlineCallbacks
-    def serve(self, request: bytes) -> Generator[Deferred[Any], Any, bytes]:
+    def serve(self, request: bytes) -> Deferred[bytes]:
         """As the leader, serve a call that asks for a promotion."""
+        return Deferred.fromCoroutine(self._serve(request))
+
+    async def _serve(self, request: bytes) -> bytes:
         if len(request) < _REQUEST.size:
             return b""
         (node_id,) = _REQUEST.unpack_from(request)
         try:
             # A new leader may not have applied the replica's addition yet.
-            yield self.read_barrier()
-            yield self._propose(node_id, request[_REQUEST.size :])
+            await self.read_barrier()
+            await self._propose(node_id, request[_REQUEST.size :])
         except NotALearner:
             pass  # it was a replica when the request arrived, and is a voter now
         except DatabaseError as error:
             return _encode_error(error)
         return _DONE
 
-    def _propose(self, node_id: int, idempotency_key: bytes) -> Deferred[None]:
+    async def _propose(self, node_id: int, idempotency_key: bytes) -> None:
         check = partial(self._check, node_id)
         change = ConfChangeType.ADD_NODE
-        return self.membership.propose(change, node_id, "", idempotency_key, check)
+        await self.membership.propose(change, node_id, "", idempotency_key, check)
 
     def _check(self, node_id: int) -> int:
         is_learner = self.membership.member(node_id).learner

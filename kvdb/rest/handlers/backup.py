@@ -14,7 +14,6 @@ from __future__ import annotations
 from typing import Final
 
 from attrs import define
-from twisted.internet.defer import inlineCallbacks
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
@@ -23,7 +22,7 @@ from kvdb.database import PLAIN_DOWNLOAD, Backup
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.streaming import Sink, Source, StreamingResponse
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import consistency_of
 from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
@@ -38,7 +37,7 @@ is open, the storage engine cannot delete old files."""
 BACKUP_TYPE: Final = b"application/vnd.kvdb.snapshot"
 
 
-@inlineCallbacks
+@Stepwise
 def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
     """Serve `GET /_/snapshot`: stream a backup of the whole store."""
     check_query(request.args, ("consistency",))

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from twisted.internet.defer import inlineCallbacks
-
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.rest.context import Context
 from kvdb.rest.json_bodies import json_object
 from kvdb.rest.refusals import refused
@@ -21,7 +19,7 @@ from kvdb.store.commands import (
 )
 
 
-@inlineCallbacks
+@Stepwise
 def post(context: Context, request: ApiRequest) -> Steps[Response]:
     """
     Serve `POST /_/compact` with `{"revision": N}`: discard the history before revision

@@ -10,15 +10,13 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-from twisted.internet.defer import inlineCallbacks
-
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.json_fields import text_field
 from kvdb.common.recorded_times import choose, sample
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.rest.context import Context
 from kvdb.rest.handlers.listing import DEFAULT_KEYS, MAX_KEYS, MAX_PAGE_BYTES
 from kvdb.rest.parsing import (
@@ -33,7 +31,7 @@ _TIME: Final = re.compile(rb"([0-9]{1,12})(?:\.([0-9]{1,9}))?")
 """Matches a time in seconds since 1970, with an optional fraction."""
 
 
-@inlineCallbacks
+@Stepwise
 def get(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `GET /_/history`: return a page of one key's changes, newest first."""
     args = request.args
@@ -67,7 +65,7 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     return json_response(200, fields)
 
 
-@inlineCallbacks
+@Stepwise
 def revision_at(context: Context, request: ApiRequest) -> Steps[Response]:
     """
     Serve `GET /_/revision`: return the newest revision that was proposed at or before a

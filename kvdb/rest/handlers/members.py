@@ -7,7 +7,7 @@ from __future__ import annotations
 from typing import Final
 
 from attrs import asdict
-from twisted.internet.defer import Deferred, inlineCallbacks
+from twisted.internet.defer import Deferred
 
 from kvdb.common.option_names import with_option_names
 from kvdb.common.version import __version__
@@ -16,7 +16,7 @@ from kvdb.etcd.version import cluster_version
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.rest.context import Context
 from kvdb.rest.handlers.probes import compact_json
 from kvdb.rest.json_bodies import json_object
@@ -30,7 +30,7 @@ MEMBERS_PREFIX: Final = b"/_/members/"
 # The API of the original kv-db: POST /4 with the URL as body, DELETE /3.
 
 
-@inlineCallbacks
+@Stepwise
 def post_root(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `POST /ID`: add the member with that id, whose peer URL is the body."""
     check_query(request.args, ())
@@ -49,7 +49,7 @@ def post_root(context: Context, request: ApiRequest) -> Steps[Response]:
     return response
 
 
-@inlineCallbacks
+@Stepwise
 def delete_root(context: Context, request: ApiRequest) -> Steps[Response]:
     """
     Serve `DELETE /ID`: remove the member with that id from the cluster.  If a key named
@@ -89,7 +89,7 @@ def list_all(context: Context, request: ApiRequest) -> Response:
     return json_response(200, {"members": members}, _leader_header(status.leader))
 
 
-@inlineCallbacks
+@Stepwise
 def post(context: Context, request: ApiRequest) -> Steps[Response]:
     """
     Serve `POST /_/members`: add the member `{"id": 4, "url": "http://..."}`, as a
@@ -112,7 +112,7 @@ def post(context: Context, request: ApiRequest) -> Steps[Response]:
     return response
 
 
-@inlineCallbacks
+@Stepwise
 def promote(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `POST /_/members/ID/promote`: make a voter of that replica."""
     check_query(request.args, ())
@@ -133,7 +133,7 @@ def member_to_promote(path: bytes) -> int:
     return member_id_of(path.removeprefix(MEMBERS_PREFIX).partition(b"/")[0])
 
 
-@inlineCallbacks
+@Stepwise
 def put(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `PUT /_/members/ID`: change the member's peer URL to `{"url": "..."}`."""
     check_query(request.args, ())
@@ -151,7 +151,7 @@ def delete(context: Context, request: ApiRequest) -> Deferred[Response]:
     return _remove(context, request, request.path.removeprefix(MEMBERS_PREFIX))
 
 
-@inlineCallbacks
+@Stepwise
 def _add(
     context: Context,
     node_id: int,
@@ -169,7 +169,7 @@ def _add(
     return json_response(status, {"id": node_id, "url": url, **confirmed})
 
 
-@inlineCallbacks
+@Stepwise
 def _remove(context: Context, request: ApiRequest, node: bytes) -> Steps[Response]:
     check_query(request.args, ())
     token = idempotency_key_of(request.header("idempotency-key"))
@@ -179,7 +179,7 @@ def _remove(context: Context, request: ApiRequest, node: bytes) -> Steps[Respons
     return Response(204)
 
 
-@inlineCallbacks
+@Stepwise
 def lead(context: Context, request: ApiRequest) -> Steps[Response]:
     """
     Serve `POST /_/leader`: transfer the leadership to the member in the body, as in

@@ -21,14 +21,14 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final, Protocol
 from urllib.parse import unquote_to_bytes
 
-from twisted.internet.defer import Deferred, TimeoutError, inlineCallbacks
+from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.database import Database, DatabaseError
 from kvdb.health import Ability, Condition, Unhealthy
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, Response, json_response
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 
 HEALTH_SECONDS: Final = 2.0
 """How long a health check waits for a linearizable read before it reports failure."""
@@ -63,7 +63,7 @@ def _serializable_read(member: Probed) -> str:
     return _conditions_against(member.database, Ability.STALE_READ)
 
 
-@inlineCallbacks
+@Stepwise
 def _linearizable_read(member: Probed) -> Steps[str]:
     database = member.database
     # A member with an alarm stays unready whatever a read shows, so it says so at once.
@@ -137,7 +137,7 @@ def is_etcd_probe(path: bytes) -> bool:
     return unquote_to_bytes(path) in CHECKS_BY_PATH
 
 
-@inlineCallbacks
+@Stepwise
 def run_checks(member: Probed, request: ApiRequest) -> Steps[Response]:
     """
     Serve `/livez`, `/readyz` or a subpath: run its checks, and report as etcd does.
@@ -157,7 +157,7 @@ def run_checks(member: Probed, request: ApiRequest) -> Steps[Response]:
     return _text(200, report + "ok\n" if b"verbose" in request.args else "ok\n")
 
 
-@inlineCallbacks
+@Stepwise
 def health(member: Probed, request: ApiRequest) -> Steps[Response]:
     """
     Serve `GET /health`: 200 if no alarm is active and a linearizable read succeeds,

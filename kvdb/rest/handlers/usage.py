@@ -18,14 +18,12 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Any
 
-from twisted.internet.defer import inlineCallbacks
-
 from kvdb.common.json_fields import text_field
 from kvdb.common.key_range import KeyRange, with_prefix
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.queries.folded_keys import scan_folded
 from kvdb.rest.context import Context
 from kvdb.rest.handlers.listing import (
@@ -40,7 +38,7 @@ from kvdb.store.ranges.key_index import Usage
 from kvdb.store.ranges.range_part import parts_of
 
 
-@inlineCallbacks
+@Stepwise
 def get(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `GET /_/usage`: return the size of a prefix, and a page of its children."""
     args, longest = request.args, context.settings.max_key_bytes

@@ -24,7 +24,6 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from attrs import define, field
-from twisted.internet.defer import inlineCallbacks
 
 from kvdb.common.api_limits import MAX_REVISION
 from kvdb.common.json_fields import text_field
@@ -34,7 +33,7 @@ from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, problem_of
 from kvdb.http.streaming import PIECE_BYTES, Sink, Source, StreamingResponse
-from kvdb.http.tasks import Steps
+from kvdb.http.tasks import Steps, Stepwise
 from kvdb.rest.context import Context
 from kvdb.rest.parsing import (
     MAX_DIGITS,
@@ -122,7 +121,7 @@ def _encode_change(change: Change, values: Values, is_last: bool) -> bytes:
     return encode_event(name, change.revision if is_last else None, data)
 
 
-@inlineCallbacks
+@Stepwise
 def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
     """Serve `GET /_/watch`: stream the changes of a key or prefix as events."""
     check_query(request.args, ("key", "prefix", "since", "previous", "keys_only"))
