@@ -1,4 +1,4 @@
-"""The map in a package's docstring names every module of the package."""
+"""The packages' docstrings are true: their maps are complete, and their rules hold."""
 
 import ast
 import re
@@ -19,3 +19,12 @@ def test_no_map_omits_a_module():
                 if not re.search(rf"\b{name}\b", text)
             ]
     assert missing == []
+
+
+def test_only_the_node_and_its_assembly_know_the_pump():
+    knowing = {
+        path.relative_to(ROOT / "kvdb").as_posix()
+        for path in (ROOT / "kvdb").rglob("*.py")
+        if re.search(r"(?<!kvdb\.node)\.pump\b|\.pump import", path.read_text())
+    }
+    assert knowing == {"node/node.py", "node/parts.py"}

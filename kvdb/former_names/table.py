@@ -372,7 +372,13 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "Replica": "kvdb.node.storage.log_and_store:LogAndStore",
         "open_replica": "kvdb.node.storage.log_and_store:open_log_and_store",
     },
-    "kvdb.node.storage.compaction": {"GARBAGE": "kvdb.node.storage.garbage:GARBAGE"},
+    "kvdb.node.node": {"NodeNetwork": "kvdb.node.parts:NodeNetwork"},
+    "kvdb.node.storage.compaction": {
+        "GARBAGE": "kvdb.node.storage.garbage:GARBAGE",
+        "HISTORY_SLACK": "kvdb.node.storage.history_limit:HISTORY_SLACK",
+        "SLICE_EVENTS": "kvdb.node.storage.sweeper:SLICE_EVENTS",
+        "SWEEP_AHEAD": "kvdb.node.storage.sweeper:SWEEP_AHEAD",
+    },
     "kvdb.node.pump": {
         "MISSED_HEARTBEATS": "kvdb.node.raft_state:MISSED_HEARTBEATS",
         "PumpObserver": "kvdb.node.raft_state:RaftObserver",

@@ -1,12 +1,14 @@
 """
 The node: moves data between the Raft core, the log, the store and the peers.  Begin
-with `pump`, and then read `node`.  No other module knows the pump: each part gets what
-it uses, so its constructor says what it may touch.
+with `pump`, and then read `node`.  Only `node` and `parts` know the pump: each part
+gets what it uses, so its constructor says what it may touch.
 
 ::
 
     pump                  the loop that drives the Raft core
-    node                  assembles the parts, and implements `kvdb.database`
+    node                  implements `kvdb.database`, and answers the peers
+    parts                 assembles the parts
+    stops                 stops a member that was removed, or has the wrong data
     raft_state            what the parts see of the Raft core, and may ask of it
     requests              where writes and read barriers enter
     leader_calls          calls that a follower has its leader serve

@@ -463,8 +463,8 @@ class Cluster:
         if self.broken is not None:
             return
         node = machine.node
-        if node is not None and node.pump.outbox.transport is node.network:
-            node.pump.outbox.transport = Tap(node.network, machine, self.observer)
+        if node is not None and node.outbox.transport is node.network:
+            node.outbox.transport = Tap(node.network, machine, self.observer)
         # The observer's reads must not be the ones that find a corrupt block, and
         # they take no time.
         read_seconds, machine.read_seconds = machine.read_seconds, 0.0

@@ -110,7 +110,7 @@ async def test_a_diverged_member_cannot_start_again(tmp_path):
     member = service(tmp_path)
     member.startService()
     with patch("kvdb.embed.guest_host.log"):
-        member._tree.node_service.node._diverged("another hash")
+        member._tree.node_service.node.stops.diverged("another hash")
         assert await member.when_stopped() == ("another hash", True)
         with pytest.raises(StartError, match="has diverged"):
             member.startService()

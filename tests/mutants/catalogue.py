@@ -46,7 +46,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "accidents: a conflict with the leader is forgotten at the next start",
-        "node/node.py",
+        "node/parts.py",
         "self._update_log_identity(has_conflict=True)",
         "pass",
         seed=7,
@@ -285,9 +285,9 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a lost member forgets that it was stopped",
-        "node/node.py",
-        "self._removed(refusal.text)",
-        "self.stop(refusal.text, 0)",
+        "node/stops.py",
+        "self.removed(why)",
+        "self.stop(why, 0)",
         tests="tests/simulation/test_abandoned_members.py",
     ),
     # Elections.
@@ -459,7 +459,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a failed read of old history stops the member",
-        "node/storage/compaction.py",
+        "node/storage/sweeper.py",
         "suppress(EngineUnreadable):  # a later slice",
         "suppress():  # a later slice",
         tests="tests/node/health/test_failed_reads.py",
@@ -998,9 +998,9 @@ MUTANTS: Final = (
     ),
     Mutant(
         "the log is compacted before the store is flushed",
-        "node/storage/compaction.py",
-        "self._flushing = False\n        self._cut_behind(durable)",
-        "self._flushing = False\n        self._cut_behind(store.applied_index)",
+        "node/storage/log_compaction.py",
+        "self.is_flushing = False\n        self._cut_behind(durable)",
+        "self.is_flushing = False\n        self._cut_behind(store.applied_index)",
         tests="tests/node/storage tests/node/test_cluster.py",
     ),
     Mutant(
@@ -2485,7 +2485,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a refusal for lost data has no effect until the next tick",
-        "node/node.py",
+        "node/members/handshakes.py",
         "            if self.admission.may_have_lost_data:\n",
         "            if False:\n",
         tests="tests/node/members/test_strangers.py",

@@ -95,7 +95,7 @@ class Wire:
         return machine
 
     def send(self, to: int, messages: Sequence[Message]) -> None:
-        """See `kvdb.node.node.NodeNetwork`, as for all below."""
+        """See `kvdb.node.parts.NodeNetwork`, as for all below."""
         frames = [body for body, _ in encode_frames(messages)]
         machine = self._reaches(to)
         if machine is not None:

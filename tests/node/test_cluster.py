@@ -1126,7 +1126,7 @@ class Membership(SynchronousTestCase):
         leader = cluster.leader()
         gone = next(n for n in cluster.nodes() if n is not leader)
         stopped: list[int] = []
-        gone.stop = lambda _, status: stopped.append(status)
+        gone.stops.stop = lambda _, status: stopped.append(status)
         number = gone.raft.node_id
         removal = gone.remove_member(number)
         cluster.until(lambda: number in leader.store.removed)
@@ -1168,7 +1168,7 @@ class Membership(SynchronousTestCase):
         leader = cluster.leader()
         gone = next(n for n in cluster.nodes() if n is not leader)
         stopped: list[int] = []
-        gone.stop = lambda _, status: stopped.append(status)
+        gone.stops.stop = lambda _, status: stopped.append(status)
         cluster.isolate(gone.raft.node_id)
         gone.refused(
             leader.raft.node_id, Refusal(RefusalCode.REMOVED_MEMBER, "it was removed")
@@ -1198,7 +1198,7 @@ class Membership(SynchronousTestCase):
         gone = next(n for n in cluster.nodes() if n is not leader)
         cluster.until(gone.is_ready)
         stopped: list[int] = []
-        gone.stop = lambda _, status: stopped.append(status)
+        gone.stops.stop = lambda _, status: stopped.append(status)
         refusal = Refusal(RefusalCode.REMOVED_MEMBER, "it was removed")
         gone.refused(leader.raft.node_id, refusal)
         self.assertFalse(gone.is_ready())

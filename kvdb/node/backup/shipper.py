@@ -13,8 +13,8 @@ full backup does not delay segments, and storage that hangs makes nothing pile u
 Rules:
 
 * Nothing in the cluster waits for the storage.  Unshipped entries stay in the log up to
-  a bound (`kvdb.node.storage.compaction`).  Beyond it there is a gap, and a new chain
-  begins.
+  a bound (`kvdb.node.storage.log_compaction`).  Beyond it there is a gap, and a new
+  chain begins.
 * The storage is the only record of progress: a new leader continues where it ends.
 * A leader continues a chain only if its own log shows that the chain is its cluster's.
   A history that a copy of the cluster has continued is left for a new one.

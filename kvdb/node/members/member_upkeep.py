@@ -105,11 +105,11 @@ class MemberUpkeep(RaftObserver):
             if not member.replica and self._match_if_ready(node):
                 change = partial(
                     self.membership.propose,
-                    ConfChangeType.ADD_NODE,
-                    node,
-                    member.url,
-                    b"",
-                    partial(self.check_promotion, node),
+                    kind=ConfChangeType.ADD_NODE,
+                    node_id=node,
+                    url=member.url,
+                    idempotency_key=b"",
+                    check=partial(self.check_promotion, node),
                 )
                 self._start_task("promote", node, change)
 
@@ -172,12 +172,12 @@ class MemberUpkeep(RaftObserver):
             if not one.successor:
                 change = partial(
                     membership.propose,
-                    ConfChangeType.ADD_LEARNER_NODE,
-                    membership.next_id(),
-                    one.url,
-                    b"",
-                    partial(self._check_vacancy, node),
-                    one.replica,
+                    kind=ConfChangeType.ADD_LEARNER_NODE,
+                    node_id=membership.next_id(),
+                    url=one.url,
+                    idempotency_key=b"",
+                    check=partial(self._check_vacancy, node),
+                    replica=one.replica,
                 )
                 self._start_task("replace", node, change)
 

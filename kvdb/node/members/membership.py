@@ -250,15 +250,15 @@ class Membership(RaftObserver):
             is_known = self.capabilities.has(JUDGED_VERSION)
             judged = self._judged(match) if is_known else None
             context = encode_member_change(
-                session,
-                sequence,
-                time_ms,
-                node_id,
-                url,
-                idempotency_key,
-                judged,
-                replica,
-                replaces,
+                session=session,
+                sequence=sequence,
+                time_ms=time_ms,
+                member_id=node_id,
+                url=url,
+                idempotency_key=idempotency_key,
+                judged=judged,
+                replica=replica,
+                replaces=replaces,
             )
             single = ConfChangeSingle(kind, node_id)
             return encode_conf_change(ConfChangeV2((single,), context=context))

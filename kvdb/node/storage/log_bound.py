@@ -12,8 +12,8 @@ Rules:
   apply of earlier entries.  If the disk has no space for a flush, the write gate
   decides alone;
 * entries that are kept for a member that is catching up, or for continuous backup, do
-  not count.  No flush would free them, and `kvdb.node.storage.compaction` bounds them
-  separately.
+  not count.  No flush would free them, and `kvdb.node.storage.log_compaction` bounds
+  them separately.
 """
 
 from __future__ import annotations

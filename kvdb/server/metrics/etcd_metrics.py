@@ -92,7 +92,7 @@ ETCD_METRICS: Final = (
     _renamed_row("server_proposals_pending"),
     _renamed_row(
         "server_proposals_failed",
-        read=lambda s: sum(s.node.pump.proposals.failed.values()),
+        read=lambda s: sum(s.node.proposals.failed.values()),
         labels=(),
     ),
     _renamed_row("disk_wal_fsync_duration_seconds"),

@@ -107,7 +107,7 @@ class RecentRates:
         return found
 
     def _count(self, site: Site) -> _Counters:
-        pump = self.node.pump
+        node = self.node
         reads = 0
         responses = [0, 0, 0, 0]
         for (route, method, status), count in site.counted():
@@ -117,9 +117,9 @@ class RecentRates:
                 reads += count
         return _Counters(
             self.clock.seconds(),
-            (pump.store.revision, reads, *responses),
-            tuple(pump.proposals.durations.counts),
-            tuple(pump.writer.durations.counts),
+            (node.store.revision, reads, *responses),
+            tuple(node.proposals.durations.counts),
+            tuple(node.writer.durations.counts),
         )
 
     def _add(self, before: _Counters, now: _Counters) -> None:

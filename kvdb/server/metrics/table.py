@@ -119,7 +119,7 @@ METRICS: Final = (
     Row(
         "kvdb_server_leader_changes_seen",
         COUNTER,
-        lambda s: s.node.pump.leader_changes,
+        lambda s: s.node.leader_changes,
         "Number of leader changes seen by this member.",
     ),
     Row(
@@ -144,13 +144,13 @@ METRICS: Final = (
     Row(
         "kvdb_server_proposals_pending",
         GAUGE,
-        lambda s: len(s.node.pump.proposals),
+        lambda s: len(s.node.proposals),
         "Number of writes on this member that wait for their outcome.",
     ),
     Row(
         "kvdb_server_proposals_failed",
         COUNTER,
-        lambda s: s.node.pump.proposals.failed,
+        lambda s: s.node.proposals.failed,
         "Number of writes on this member that were refused or timed out.",
         ["reason"],
     ),
@@ -200,7 +200,7 @@ METRICS: Final = (
     Row(
         "kvdb_commit_duration_seconds",
         HISTOGRAM,
-        lambda s: s.node.pump.proposals.durations,
+        lambda s: s.node.proposals.durations,
         "Seconds from the arrival of a write until it is applied, for a sample.",
     ),
     Row(
@@ -227,13 +227,13 @@ METRICS: Final = (
     Row(
         "kvdb_disk_wal_fsync_duration_seconds",
         HISTOGRAM,
-        lambda s: s.node.pump.writer.durations,
+        lambda s: s.node.writer.durations,
         "Seconds to sync written log entries to the disk.",
     ),
     Row(
         "kvdb_disk_backend_commit_duration_seconds",
         HISTOGRAM,
-        lambda s: s.node.pump.applier.latency,
+        lambda s: s.node.applier.latency,
         "Seconds to apply a batch of log entries to the store.",
     ),
     Row(

@@ -106,7 +106,7 @@ class Rejoiner:
         self.stop()
         node = self._node
         # One bad read may pass.  The next start reads the whole log again, and asks.
-        error = node.pump.error
+        error = node.error
         is_lost = directory.is_loss(error) and not isinstance(error, CorruptLog)
         if not self._is_mixed() and (status == 0 or is_lost):
             self._run(self._ask_and_exit(why, status))

@@ -122,7 +122,7 @@ class Harm:
         if node is None:
             return
         facts = self.facts[number]
-        if isinstance(node.pump.error, CommittedConflict) and not facts.has_conflict:
+        if isinstance(node.error, CommittedConflict) and not facts.has_conflict:
             self.facts[number] = evolve(facts, has_conflict=True)
             self._preserved[number] = _live_writes(machine)
             self._cluster.counts["conflicts seen"] += 1
@@ -130,7 +130,7 @@ class Harm:
             return
         # A leader cannot tell a disk that has hung for less time from a slow one.
         patience = HUNG_PATIENCE * machine.node_settings.election_timeout
-        if node.pump.writer.full is None and node.log.pending_sync_seconds() < patience:
+        if node.writer.full is None and node.log.pending_sync_seconds() < patience:
             self._able_at[number, machine.member_id] = machine.timeline.now
         core = node.raft.core
         change = core.term, core.pending_conf_index

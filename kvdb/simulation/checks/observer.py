@@ -193,7 +193,7 @@ class Observer:
             self._look_at_leases(machine, store, seen)
             if seen.applied >= self._most_applied.get(machine.node_id, (0, 0))[0]:
                 self._most_applied[machine.node_id] = seen.applied, machine.boots
-            requeued = node.pump.proposals.requeued
+            requeued = node.proposals.requeued
             if requeued > seen.requeued:
                 self.counts["proposals carried over"] += requeued - seen.requeued
                 seen.requeued = requeued

@@ -108,7 +108,7 @@ def test_a_loss_stays_visible_until_it_is_acknowledged(restarts, key):
 
 def test_an_upgrade_continues_the_period(monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr("kvdb.node.node.HISTORIES_VERSION", 99)
+        patch.setattr("kvdb.node.parts.HISTORIES_VERSION", 99)
         cluster = BackedUp(3)
         cluster.back_up()
         before = cluster.state()

@@ -11,7 +11,7 @@ from kvdb.backup.place import Claimant
 from kvdb.node.backup import shipper as backup_shipper
 from kvdb.node.backup.destination import BackupFailed, ChainEnd, Claimed
 from kvdb.node.backup.progress import OLD_SECONDS
-from kvdb.node.storage import compaction
+from kvdb.node.storage import log_compaction
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.commands import Compact, Put
 from tests.node.backup.reporting import INTERVAL, URL, Reporting, warns
@@ -139,7 +139,7 @@ def test_every_member_shows_the_backup_that_the_leader_writes():
 
 def test_a_destination_that_was_written_for_release_0_3_0(monkeypatch):
     former = import_module("kvdb.node.backup_shipper").BackupShipper
-    monkeypatch.setattr("kvdb.node.node.BackupShipper", former)
+    monkeypatch.setattr("kvdb.node.parts.BackupShipper", former)
     storage = Storage()
     earlier = SimpleNamespace(
         claim=lambda cluster_id, instances: storage.claim(
@@ -228,7 +228,7 @@ def test_beyond_the_bound_the_log_is_cut_and_a_new_chain_begins():
 @pytest.mark.parametrize("is_within_bound", [True, False])
 def test_low_free_space_keeps_few_unshipped_entries(monkeypatch, is_within_bound):
     if not is_within_bound:
-        monkeypatch.setattr(compaction, "LOW_SPACE_UNSHIPPED_BYTES", 20_000)
+        monkeypatch.setattr(log_compaction, "LOW_SPACE_UNSHIPPED_BYTES", 20_000)
     cluster = started(1, snapshot_count=10)
     cluster.machines[1].disk.space = 200 << 20
     cluster.until(lambda: cluster.leader().status().alarms)

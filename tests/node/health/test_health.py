@@ -169,7 +169,7 @@ def isolate(cluster, leader, node):
 
 
 def remove(cluster, leader, node):
-    node.stop = lambda why, status: None
+    node.stops.stop = lambda why, status: None
     node.refused(leader.raft.node_id, Refusal(RefusalCode.REMOVED_MEMBER, "removed"))
     return node
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvdb.common.key_range import with_prefix
 from kvdb.database import Selection
-from kvdb.node.storage import compaction
+from kvdb.node.storage import sweeper
 from kvdb.store.commands import Compact, Put
 from kvdb.store.engine.base import SLOW_BACKLOG
 from kvdb.store.store import Store
@@ -17,7 +17,7 @@ CHANGES = 60
 @pytest.fixture
 def cluster(monkeypatch):
     """A member with a history that one change in each tick would sweep in 6 s."""
-    monkeypatch.setattr(compaction, "SLICE_EVENTS", 1)
+    monkeypatch.setattr(sweeper, "SLICE_EVENTS", 1)
     cluster = Cluster(1)
     for _ in range(CHANGES):
         cluster.put(cluster.leader(), b"k", b"")
@@ -99,7 +99,7 @@ def listener(cluster, monkeypatch):
 
 
 def test_the_wait_for_watches_is_bounded(cluster, listener, monkeypatch):
-    monkeypatch.setattr(compaction, "SWEEP_WAIT_SECONDS", 1)
+    monkeypatch.setattr(sweeper, "SWEEP_WAIT_SECONDS", 1)
     cluster.until(lambda: cluster.leader().store.is_swept, seconds=2)
     listener.watch.resume()
     cluster.until(lambda: listener.errors, seconds=1)

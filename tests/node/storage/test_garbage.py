@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvdb.node.storage import compaction, garbage
+from kvdb.node.storage import garbage, sweeper
 from kvdb.store.commands import Compact, Delete
 from kvdb.store.engine.memory import MemoryEngine
 from tests.node.cluster import Cluster
@@ -55,7 +55,7 @@ def test_a_large_store_is_not_rewritten_for_little(cluster, reclaims, monkeypatc
 
 
 def test_a_request_waits_until_the_history_is_removed(cluster, reclaims, monkeypatch):
-    monkeypatch.setattr(compaction, "SLICE_EVENTS", 1)
+    monkeypatch.setattr(sweeper, "SLICE_EVENTS", 1)
     discard(cluster, 15, 1)
     cluster.leader().store.is_reclaim_requested = True
     cluster.run(10)

@@ -23,11 +23,9 @@ class RecentRatesTests(SynchronousTestCase):
         self.store = SimpleNamespace(revision=1)
         self.commits, self.syncs = Histogram(), Histogram()
         node: Any = SimpleNamespace(
-            pump=SimpleNamespace(
-                store=self.store,
-                proposals=SimpleNamespace(durations=self.commits),
-                writer=SimpleNamespace(durations=self.syncs),
-            )
+            store=self.store,
+            proposals=SimpleNamespace(durations=self.commits),
+            writer=SimpleNamespace(durations=self.syncs),
         )
         self.counts: dict[tuple[str, str, int], int] = {}
         site: Any = SimpleNamespace(counted=self.counts.items)
