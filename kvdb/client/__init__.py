@@ -16,7 +16,6 @@ Begin with `client`, and then read `network/calls.py`.
     listing               the iterators of results that come in pages
     model, value, errors  what calls return and raise
     lazy_model            imports `model` at its first use
-    pickling              loads the results that earlier releases have pickled
     arguments             validates what calls are given
     backups               detects truncated or damaged backups
     logs                  the client's logger

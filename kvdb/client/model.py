@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Generic
 from attrs import field, frozen
 
 from kvdb.client.errors import UnexpectedResponse
-from kvdb.client.pickling import loads_earlier_pickles
 from kvdb.client.value import Value as Value  # noqa: PLC0414 (exported)
 from kvdb.common.json_fields import parse_json
+from kvdb.common.pickling import loads_earlier_pickles
 from kvdb.former_names import keep_former_names
 
 # The type of a listed value: `bytes` if values were requested.  Only type checkers need

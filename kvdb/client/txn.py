@@ -26,13 +26,13 @@ from attrs import field, frozen
 from kvdb.client import arguments
 from kvdb.client.arguments import Bytes, key_of, prefix_of, value_bytes
 from kvdb.client.network.addresses import Key
-from kvdb.client.pickling import loads_earlier_pickles
 from kvdb.common.json_fields import (
     LONG_FIELD_BYTES,
     added_by_escapes,
     encoded_field,
     text_field,
 )
+from kvdb.common.pickling import loads_earlier_pickles
 
 __all__ = ["RELATIONS", "Compare", "Delete", "Get", "Operation", "Put", "document_of"]
 
