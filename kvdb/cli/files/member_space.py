@@ -1,10 +1,15 @@
 """
-Keeps a series of backups from filling the disk of a member on this machine.
+Keeps the backups of `nightly-backup = true` from filling the disk of a member on this
+machine.
 
 The nightly backup runs on all machines at once, with files of the same size, so without
 this check it would stop the writes of the whole cluster in one night.
 
-Rule: a backup that does not fit fails, and no earlier one is deleted to make it fit.
+Rules:
+
+* a backup that does not fit fails, and no earlier one is deleted to make it fit;
+* only a machine whose timer `apply` has enabled is checked.  Elsewhere the check could
+  refuse backups that have succeeded with earlier releases.
 """
 
 from __future__ import annotations
@@ -22,6 +27,7 @@ from kvdb.cli.runtime.local_members import find_members
 from kvdb.client.client import Client
 from kvdb.client.profile import system_directory
 from kvdb.common.saved_text import meant_path
+from kvdb.deploy.apply.agent import TIMER_FILE
 from kvdb.deploy.templates import STATE_DIRECTORY
 from kvdb.wal.aside import PARTS
 
@@ -36,10 +42,13 @@ async def space_check(client: Client, directory: str) -> Callable[[], None] | No
     """
     Return a function to call while a backup is written to `directory`.  It raises
     `click.ClickException` once the backup takes space that a member needs.  Return None
-    if no member is known to use that disk.
+    if `apply` has not enabled the nightly backup here, or no member uses that disk.
 
     @raise ClientError: no member has told the size of its store.
     """
+    configuration = system_directory(os.environ.get)
+    if not os.path.exists(os.path.join(configuration, TIMER_FILE)):
+        return None
     data_dir = _data_on_disk_of(directory)
     if data_dir is None:
         return None

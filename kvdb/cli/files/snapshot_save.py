@@ -68,8 +68,7 @@ def _recipients(
     "--keep",
     metavar="N",
     type=click.IntRange(min=1),
-    help="If FILE is a directory: delete all backups in it but the newest N."
-    "  Fail rather than fill the disk of a member on this machine.",
+    help="If FILE is a directory: delete all backups in it but the newest N.",
 )
 @click.option(
     "--recipient",

@@ -30,6 +30,7 @@ def backups(tmp_path, monkeypatch):
     directory.mkdir()
     (tmp_path / "data" / "store").mkdir(parents=True)
     (tmp_path / "kvdb.toml").write_text(f'data-dir = "{tmp_path}/data"\n')
+    (tmp_path / "nightly-backup.txt").touch()
     monkeypatch.setenv("KVDB_CONFIG_DIR", str(tmp_path))
 
     def disk_usage(path):
@@ -58,6 +59,11 @@ def test_a_backup_that_does_not_fit_changes_nothing(shell, backups, is_encrypted
 
 def test_a_single_backup_is_not_limited(shell, backups):
     assert [save(shell, backups) for _ in range(3)] == [0, 0, 0]
+
+
+def test_a_series_without_the_setting_is_not_limited(shell, backups, tmp_path):
+    (tmp_path / "nightly-backup.txt").unlink()
+    assert [save(shell, backups, "--keep", "9") for _ in range(3)] == [0, 0, 0]
 
 
 def test_a_disk_without_a_member_is_not_limited(shell, backups, tmp_path):
