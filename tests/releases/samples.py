@@ -12,9 +12,11 @@ Later samples have more:
     backup.age      from 0.4.0 on: an encrypted backup, with its key in `identity`
     encrypted/      from 0.5.0 on: a continuous backup of one write, for that key
     rejoin/         from 0.6.0 on: a cluster with `--rejoin`; see `make_rejoin`
+    conflict/       from 0.7.0 on: members that must not start; see `make_conflict`
 
 From 0.5.0 on, `kvdb-cluster/` also has what `apply` and an interrupted recovery leave,
-and from 0.6.0 on the token of its source and the list of lost members.
+from 0.6.0 on the token of its source and the list of lost members, and from 0.7.0 on
+the setting `nightly-backup`.
 
 Rule: a sample is never made again.  What a release can store in addition gets a write
 and a read here, before its sample is made.
@@ -24,6 +26,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import sys
 import tarfile
 import time
@@ -53,6 +56,7 @@ RETRY = {"Idempotency-Key": "retried"}
 LARGE_REVISION_KEYS = 2048
 """Enough for the events of their deletion to be stored in parts."""
 KEPT_ABANDONED_LEASES = 2
+KEPT_COPIES = ["data.000000000000002a.rejoin-1", "data.old-20270104-1"]
 SOURCE = "git+http://ann:made-up@127.0.0.1:1/kvdb.git"
 LOST_MEMBER = ("000000000000001f", "000000000000002a", "https://127.0.0.6:12380")
 
@@ -114,6 +118,19 @@ with suppress(InterruptedError):
     aside.set_aside(Interrupted(), "moving")
 """
 
+# A real member deletes a copy that has not forked as soon as it is ready again.
+KEEP_COPIES = """
+import os
+import shutil
+
+from kvdb.wal import aside
+
+for unforked in (0, 0x2A):
+    shutil.copytree("contradicted", "kept", copy_function=os.link, dirs_exist_ok=True)
+    aside.set_aside(aside._LocalFiles(), "kept")
+    aside.label_copies(aside._LocalFiles(), "kept", "20270104", unforked)
+"""
+
 
 def text(data):
     return b64encode(data).decode()
@@ -129,7 +146,10 @@ def send(url, line, body=None, headers=None):
 
 
 def writes(protocol, part):
-    """Everything that a release can store; once for the store, once for the log."""
+    """
+    Everything that a release can store; once for the store, once for the log.  A GET
+    among these requests stands for a wait until its key has expired.
+    """
     name = f"/{part}"
     if protocol >= 5:
         yield "POST /_/compact", {"revision": 100, "advance": True}
@@ -157,6 +177,8 @@ def writes(protocol, part):
     yield "POST /_/txn", {"then": both}, {"Idempotency-Key": f"both {part}"}
     if protocol >= 8:
         yield from writes_of_format_5(part)
+    if protocol >= 10:
+        yield from writes_of_format_7(part)
     user = "root" if part == 1 else "ann"
     right = {"permType": "READ", "key": text(b"/1/"), "range_end": text(b"/10")}
     yield "POST /v3/auth/role/add", {"name": user}
@@ -188,6 +210,36 @@ def writes_of_format_5(part):
         yield "POST /_/members?learner=true", {"id": REPLICAS[0], "url": f"{NOWHERE}0"}
 
 
+def retried_writes_of_format_7(part):
+    """Additions, and writes that create, end or keep a lease, with idempotency keys."""
+
+    def key(name):
+        return {"Idempotency-Key": f"{name} {part}"}
+
+    add = f"POST /_/add?key=/{part}/counter"
+    yield f"{add}&amount=-{2**40}&ttl={10**8}", None, key("new counter")
+    yield f"{add}&amount=5", None, key("addition")
+    for name, lease in (("held", f"a{part}"), ("released", f"b{part}")):
+        put = {"put": f"/{part}/{name}", "value": "v", "lease": lease}
+        body = {"create_lease": {"id": lease, "ttl": 10**8}, "then": [put]}
+        yield "POST /_/txn", body, key(name)
+    body = {"end_lease": f"b{part}", "then": [{"delete": f"/{part}/b"}]}
+    yield "POST /_/txn", body, key("release")
+    yield f"PUT /{part}/held?keep_lease=true", "kept", key("kept lease")
+
+
+def writes_of_format_7(part):
+    """The writes that are retried, a lease that ends in two entries, and an expiry."""
+    yield from retried_writes_of_format_7(part)
+    yield (f"POST /_/add?key=/{part}/counter",)
+    # The transaction writes a key of the lease, so a later entry deletes that key.
+    put = {"put": f"/{part}/ended", "value": "v", "lease": f"c{part}"}
+    yield "POST /_/txn", {"create_lease": {"id": f"c{part}", "ttl": 600}, "then": [put]}
+    yield "POST /_/txn", {"end_lease": f"c{part}", "then": [put]}
+    yield f"PUT /{part}/expired?ttl=1", "v"
+    yield (f"GET /{part}/expired",)
+
+
 def reads_of_the_data(protocol):
     """Their responses are the same in a restored cluster."""
     yield ("GET /_/kv",)
@@ -200,13 +252,28 @@ def reads_of_the_data(protocol):
         yield "POST /v3/auth/user/list", {}
         yield "POST /v3/auth/role/get", {"role": "ann"}
         yield "POST /v3/maintenance/alarm", {"action": "GET"}
+    for part in (1, 2) if protocol >= 10 else ():
+        yield from retried_writes_of_format_7(part)
+        yield (f"GET /_/leases/a{part}",)
 
 
-def reads_of_the_cluster(newest):
+def reads_of_the_cluster(protocol, newest):
     """History, and members that were removed."""
+    for part in (1, 2) if protocol >= 10 else ():
+        for name in ("counter", "held", "released", "ended", "expired"):
+            yield (f"GET /_/history?key=/{part}/{name}",)
     for revision in range(max(1, newest - 30), newest + 1):
         yield from ((f"GET /{part}/text?revision={revision}",) for part in (1, 2))
     yield from ((f"POST /{node}", "http://127.0.0.1:2") for node in (2, 3))
+
+
+def write(node, request):
+    """Send one of the requests of `writes`."""
+    if request[0].startswith("GET "):
+        until(lambda: send(node.url, *request).status == 404, "the key expires")
+    else:
+        response = send(node.url, *request)
+        assert response.status < 300, (request[0], response)
 
 
 def read(url, request):
@@ -250,10 +317,11 @@ def keep_few_abandoned_leases(code):
     path.write_text(source)
 
 
-def wait_until_forgotten(node, part):
+def wait_until_forgotten(node, protocol, part):
     """Wait until the leader has ended the abandoned leases beyond its limit."""
-    # Each part leaves one granted lease, and one of a put with a TTL.
-    left = 2 * part + KEPT_ABANDONED_LEASES
+    # Each part leaves one granted lease, and one of a put with a TTL.  Format 7 adds
+    # that of a counter, and one that a transaction has created.
+    left = (4 if protocol >= 10 else 2) * part + KEPT_ABANDONED_LEASES
     until(
         lambda: len(send(node.url, "GET /_/leases").json()["leases"]) == left,
         "leases are forgotten",
@@ -360,6 +428,55 @@ def make_rejoin(code, directory):
         log.unlink()
 
 
+def make_conflict(code, directory):
+    """
+    Write `conflict/`, from a cluster whose majority was restored from snapshots:
+
+        contradicted/   the third member, which alone has the key /only-here
+        kept/           a directory with that data in both kinds of kept copies
+        rejoining/      an empty member that has learned that its cluster exists
+    """
+    directory.mkdir()
+    cluster = LocalCluster(directory, ["--rejoin"])
+    cluster.prepare(3)
+    *restored, survivor = cluster.nodes.values()
+    for node in cluster.nodes.values():
+        node.tree = code
+    try:
+        cluster.start()
+        for node in restored:
+            node.signal(signal.SIGSTOP)
+            data = directory / f"data/kvdb-{node.number}"
+            shutil.copytree(data, directory / f"data/snapshot-{node.number}")
+            node.signal(signal.SIGCONT)
+        for _ in range(5):  # more entries than a new leader writes
+            assert survivor.put("only-here", b"v").status == 204
+        survivor.stop()
+        cluster.end()
+        for node in restored:
+            node.options.append(f"--data-dir=data/snapshot-{node.number}")
+            node.start()
+        for node in restored:
+            node.wait_ready()
+        survivor.start()
+        assert survivor.wait() == 1
+
+        # The member that is left is no majority, and so cannot replace this one.
+        emptied = restored[0]
+        emptied.kill()
+        emptied.options[-1] = "--data-dir=rejoining"
+        emptied.start()
+        until(lambda: "waits to be replaced" in emptied.log, "the empty member waits")
+        emptied.stop()
+    finally:
+        cluster.end()
+    (directory / "data/kvdb-3").rename(directory / "contradicted")
+    shutil.rmtree(directory / "data")
+    python_of(code, directory, "-c", KEEP_COPIES)
+    for log in directory.glob("*.log"):
+        log.unlink()
+
+
 def make_administrator(commit, code, directory):
     """Write `kvdb-cluster/`, with certificates that outlast the tests."""
     options = "--bin-dir /opt/kvdb/bin --days 36500 --ca-days 36500"
@@ -377,6 +494,8 @@ def make_administrator(commit, code, directory):
         record = path.read_text().replace("\n[options]\n", f"\n[options]\n{option}")
         if RELEASES[commit] >= 8:  # for the last machine
             record += "[machines.options]\nleader-priority = 2\n"
+        if RELEASES[commit] >= 10:
+            record = f"nightly-backup = true\n{record}"
         path.write_text(f'certificate-names = ["kvdb.example"]\n{record}')
         kvdbctl_of(code, directory, f"{admin} apply --write-only")
     if RELEASES[commit] >= 8:
@@ -397,6 +516,9 @@ def make(commit, directory):
     if protocol >= 9:
         names.append("rejoin")
         make_rejoin(code, directory / "rejoin")
+    if protocol >= 10:
+        names.append("conflict")
+        make_conflict(code, directory / "conflict")
     key = new_key(directory / "identity").public
     if protocol >= 8:
         names.append("encrypted")
@@ -410,10 +532,9 @@ def make(commit, directory):
         for part in (1, 2):
             cluster.start()
             for request in writes(protocol, part):
-                response = send(node.url, *request)
-                assert response.status < 300, (request[0], response)
+                write(node, request)
             if protocol >= 8:
-                wait_until_forgotten(node, part)
+                wait_until_forgotten(node, protocol, part)
             if commit in WITH_CONTINUOUS_BACKUP:
                 wait_until_shipped(node)
             if part == 1:
@@ -425,7 +546,7 @@ def make(commit, directory):
         newest = send(node.url, "GET /_/status").json()["revision"]
         asked = {
             "data": reads_of_the_data(protocol),
-            "cluster": reads_of_the_cluster(newest),
+            "cluster": reads_of_the_cluster(protocol, newest),
         }
         reads = {
             kind: [(one, read(node.url, one)) for one in asked[kind]] for kind in asked

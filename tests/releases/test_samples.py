@@ -29,6 +29,7 @@ from kvdb.wal import aside
 from tests.releases.samples import (
     HOSTS,
     KEPT_ABANDONED_LEASES,
+    KEPT_COPIES,
     LEARNER,
     LOST_MEMBER,
     REPLICAS,
@@ -159,6 +160,30 @@ def check_notes():
     assert aside.own_copies(files, "rejoin/moving") == ["rejoin/moving/data.rejoin-1"]
 
 
+def check_format_7(node):
+    """The retries have added nothing, and only an expiry is marked as one."""
+    for part in (1, 2):
+        assert int(send(node.url, f"GET /{part}/counter").body) == 6 - 2**40
+        for name in ("released", "ended", "expired"):
+            history = send(node.url, f"GET /_/history?key=/{part}/{name}").json()
+            deletion = history["changes"][0]
+            assert deletion["deleted"]
+            assert deletion.get("expired", False) == (name == "expired")
+
+
+def check_conflict():
+    """The flags that keep a member from starting, and copies that can still be read."""
+    with read_log("conflict/contradicted") as log:
+        assert log.identity.has_conflict
+    with read_log("conflict/rejoining") as log:
+        assert log.identity.is_rejoining
+    copies = aside.own_copies(ReadOnlyFileSystem(), "conflict/kept")
+    assert copies == [f"conflict/kept/{name}" for name in KEPT_COPIES]
+    assert [aside.unforked_instance(copy) for copy in copies] == [0x2A, 0]
+    exported = subprocess.check_output([KVDBCTL, "export", f"--from={copies[1]}"])
+    assert b'"/only-here"' in exported
+
+
 @pytest.mark.parametrize("commit", RELEASES)
 def test_the_directory(cluster, commit):
     node = cluster.nodes[1]
@@ -188,6 +213,8 @@ def test_the_directory(cluster, commit):
     check_reads(node, "data", "cluster")
     if has_format_5:
         check_large_revisions(node)
+    if RELEASES[commit] >= 10:
+        check_format_7(node)
     node.stop()
     kvdbctl("fsck data")
     with read_log("data") as log, read_store("data") as store:
@@ -201,6 +228,8 @@ def test_the_directory(cluster, commit):
         check_notes()
         check_rebuilt_store()
         check_rejoin(cluster.directory)
+    if RELEASES[commit] >= 10:
+        check_conflict()
 
 
 def check_recipients(directory):
@@ -287,3 +316,5 @@ def test_the_administrators_directory(cluster, commit):
         check_record_format_2(place)
     if RELEASES[commit] >= 9:
         check_token_and_lost_member(place)
+    with open_administrator(place / "admin", datetime.now(UTC)) as admin:
+        assert admin.record.nightly_backup == (RELEASES[commit] >= 10)
