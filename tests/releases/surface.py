@@ -34,6 +34,11 @@ TRANSACTION = {
     "if": [{"key": "/k", "version": 0}],
     "else": [{"put": "/t", "value": "v"}, {"get": "/k"}, {"delete": "/none"}],
 }
+LEASE_TRANSACTION = {
+    "create_lease": {"id": "a", "ttl": 600},
+    "then": [{"put": "/t", "value": "v", "keep_lease": True}, {"list": "/t"}],
+    "end_lease": "a",
+}
 REQUESTS = [
     ("POST /_/leases", {"ttl": 600}),
     ("PUT /k", "v"),
@@ -41,12 +46,14 @@ REQUESTS = [
     ("PUT /_/kv/a/%ff", b"\xff"),
     ("PUT /_/key/k", "v"),
     ("POST /_/txn", TRANSACTION),
+    ("POST /_/txn", LEASE_TRANSACTION),
     ("POST /_/add?key=/n&amount=2&ttl=600", None),
     *(
         (f"GET {path}", None)
         for path in (
             "/k",
             "/none",
+            "/n",
             "/_/kv/k",
             "/_/key/k",
             "/_/kv",
@@ -101,6 +108,8 @@ COMMANDS = (
     "get /none",
     "get",
     "list --values",
+    "add /counter 2 --ttl 600",
+    "get /counter",
     "delete /c",
     "lease create 600",
     "lease list",
@@ -108,6 +117,7 @@ COMMANDS = (
     "member remove 99",
     "leader show",
     "status",
+    "status --check",
     "health",
     "version",
     "snapshot save FILE",
@@ -326,8 +336,9 @@ def routes(url):
         else:
             response = ask(method, url + target, data)
             yield f"{line} {response.status}"
-            if "ETag" in response.headers:
-                yield f"{line} {response.status} ETag"
+            for name in response.headers:
+                if name == "ETag" or name.startswith("X-Kvdb-"):
+                    yield f"{line} {response.status} {name}"
             # The fields of the OpenAPI document are OpenAPI's, not kvdb's.
             is_json = "json" in response.headers.get("Content-Type", "")
             if is_json and target != "/_/openapi.json":
