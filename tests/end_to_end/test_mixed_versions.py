@@ -7,7 +7,7 @@ between members, and with a continuous backup on every member whose code has one
 `make slow` takes the oldest state without options, and the newest that speaks an
 earlier protocol as in production.  `make release` takes all.
 
-Further tests use what has changed since 0.4.0 and since 0.5.0, beside members of those
+Further tests use what has changed since 0.4.0, 0.5.0 and 0.6.0, beside members of those
 releases and after the upgrade.
 """
 
@@ -32,6 +32,7 @@ from kvdb.offline.sources import open_source
 from kvdb.store.history import MAX_WHOLE_EVENTS
 from kvdb.store.releases import HISTORIES_VERSION, MAX_VERSION, NEWEST_STORED_VERSION
 from tests.end_to_end.measures import first_index
+from tests.releases.samples import is_voter
 from tests.support.certificates import Authority
 from tests.support.kvdbctl import kvdbctl
 from tests.support.processes import PATIENCE, LocalCluster, until
@@ -640,6 +641,90 @@ def test_members_lose_their_data_during_the_upgrade(tmp_path, release_5):
         write_and_check()
         with pytest.raises(AssertionError, match="later release"):
             restart(last, release_5)
+
+
+def expiry_marks(cluster, key):
+    """Wait until `key` has expired, and return whether each member marks it so."""
+    marks = []
+    for node in cluster.nodes.values():
+        until(lambda n=node: n.get(key) is None, "the key expires")
+        newest = node.ask("GET", f"/_/history?key=/{key}").json()["changes"][0]
+        assert newest["deleted"]
+        marks.append(newest.get("expired", False))
+    return marks
+
+
+def rejoin(node, code, new_id):
+    """Start a member without its data, and wait until it votes with its new id."""
+    node.kill()
+    shutil.rmtree(data_of(node))
+    code.start(node)
+    until(lambda: is_voter(node, new_id), "it has rejoined")
+
+
+def test_format_7_waits_for_a_last_member_that_rejoins(tmp_path, tmp_path_factory):
+    tree = code_of("3a01262", tmp_path_factory.mktemp("0.6.0"))
+    earlier, current = Code(tree, []), Code(None, [])
+    cluster = LocalCluster(tmp_path, ["--rejoin"])
+    cluster.prepare(3, "https")
+    tls = secure(cluster)
+    first, second, last = nodes = cluster.nodes.values()
+    sums = itertools.count(1)
+
+    def add_and_expire(is_upgraded=False):
+        """Through a member that is upgraded first, and through the last one."""
+        for node in (first, last):
+            with Client([node.url], timeout=PATIENCE, tls=tls) as client:
+                assert client.counter("/sum").add(ttl=600) == next(sums)
+                assert client.counter(f"/brief/{node.number}").add(ttl=1) == 1
+        for node in (first, last):
+            assert expiry_marks(cluster, f"brief/{node.number}") == [is_upgraded] * 3
+        check_agreement(cluster)
+
+    def check_refusals():
+        lease = json.dumps({"create_lease": {"id": "a", "ttl": 600}}).encode()
+        for target, body in (("/_/add?key=/sum", None), ("/_/txn", lease)):
+            response = first.ask("POST", target, body)
+            assert response.status == 409, response
+            assert "runs an earlier release" in response.json()["detail"]
+
+    try:
+        for node in nodes:
+            earlier.start(node)
+        for node in nodes:
+            node.wait_ready()
+        for node in (first, second):
+            restart(node, current)
+        lead(last)
+        add_and_expire()
+        check_refusals()
+
+        # Until its successor is added, all remaining members run this release.
+        lead(first)
+        rejoin(last, earlier, 4)
+        add_and_expire()
+        check_refusals()
+
+        lead(last)  # a leader of 0.6.0 replaces a member of this release
+        rejoin(second, current, 5)
+        data = listed(first, "/")
+        for node in (first, second):
+            restart(node, earlier)
+            assert listed(node, "/") == data
+        add_and_expire()
+
+        for node in (first, second):
+            restart(node, current)
+        check_refusals()
+        rejoin(last, current, 6)
+        until(lambda: first.ask("POST", "/_/add?key=/new").status == 200, "it adds")
+        add_and_expire(is_upgraded=True)
+        assert listed(last, "/sum")[0]["lease"] == data[0]["lease"]
+        with pytest.raises(AssertionError, match="later release"):
+            restart(first, earlier)
+    finally:
+        cluster.end()
+    assert not any("Traceback" in node.log for node in nodes)
 
 
 def restored_by(code, backup):
