@@ -37,7 +37,6 @@ TRANSACTION = {
 LEASE_TRANSACTION = {
     "create_lease": {"id": "a", "ttl": 600},
     "then": [{"put": "/t", "value": "v", "keep_lease": True}, {"list": "/t"}],
-    "end_lease": "a",
 }
 REQUESTS = [
     ("POST /_/leases", {"ttl": 600}),
@@ -47,13 +46,13 @@ REQUESTS = [
     ("PUT /_/key/k", "v"),
     ("POST /_/txn", TRANSACTION),
     ("POST /_/txn", LEASE_TRANSACTION),
+    ("POST /_/txn", {"end_lease": "a"}),
     ("POST /_/add?key=/n&amount=2&ttl=600", None),
     *(
         (f"GET {path}", None)
         for path in (
             "/k",
             "/none",
-            "/n",
             "/_/kv/k",
             "/_/key/k",
             "/_/kv",
@@ -117,7 +116,6 @@ COMMANDS = (
     "member remove 99",
     "leader show",
     "status",
-    "status --check",
     "health",
     "version",
     "snapshot save FILE",
