@@ -307,9 +307,9 @@ class MemberUpkeep(RaftObserver):
             return
         self._in_flight.add((what, node))
 
-        async def run() -> None:
+        async def finish(task: Awaitable[object]) -> None:
             try:
-                await begin()
+                await task
             except Exception as error:
                 log.info(
                     "could not {what} member {node}, will retry: {reason}",
@@ -320,4 +320,4 @@ class MemberUpkeep(RaftObserver):
             finally:
                 self._in_flight.discard((what, node))
 
-        Deferred.fromCoroutine(run())
+        Deferred.fromCoroutine(finish(begin()))
