@@ -149,6 +149,21 @@ def test_additions_that_wait_for_their_turn_share_an_outage(cluster, client):
     assert cluster.reactor.seconds() - begun < 12
 
 
+def test_a_retry_behind_other_additions_stays_in_doubt(cluster):
+    counter = cluster.client().counter("/n")
+    cluster.run(counter.add())
+    for member in cluster.members.values():
+        member.freeze()
+    with pytest.raises(OutcomeUnknown) as doubt:
+        cluster.run(counter.add())
+    others = [Deferred.fromCoroutine(counter.add()) for _ in range(3)]
+    with pytest.raises(OutcomeUnknown):
+        cluster.run(counter.add(retry_of=doubt.value))
+    for adding in others:
+        with pytest.raises((Unavailable, OutcomeUnknown)):
+            cluster.run(adding)
+
+
 def test_a_cancelled_addition_gives_up_its_turn(cluster, client):
     counter = client.counter("/n")
     cluster.run(counter.add(0))

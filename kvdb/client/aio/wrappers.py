@@ -428,7 +428,7 @@ class Counter(_Reopening[counter.Counter]):
         # Without Twisted's transport, an addition costs as little as a put.
         client, finish = self._plain()
         with inner._new_turn() as turn:
-            if not turn.is_set:
+            if not turn.is_set and retry_of is None:
                 await run(inner._wait_for(turn))
             total: int | None = await finish(
                 inner._add_on_server(client._calls, amount, ttl, retry_of)

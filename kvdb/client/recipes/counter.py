@@ -6,7 +6,8 @@ An addition whose outcome is unknown never changes from one way to the other, be
 both could be applied.  Its idempotency key says which way it took.
 
 The additions of one client take turns, so they are applied in the order of their calls.
-Only threads add on the server side by side, since their calls have no order.
+Only threads add on the server side by side, since their calls have no order.  A retry
+does not wait either: an error in that wait would claim that nothing was added.
 
 Rules of compare-and-set, so that no caller starves:
 
@@ -170,7 +171,8 @@ class Counter:
             would be out of range.
         """
         with self._new_turn() as turn:
-            await self._wait_for(turn)
+            if retry_of is None:
+                await self._wait_for(turn)
             calls = self._context.calls
             total = await self._add_on_server(calls, amount, ttl, retry_of)
             if total is None:
