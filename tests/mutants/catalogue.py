@@ -222,8 +222,8 @@ MUTANTS: Final = (
     Mutant(
         "--rejoin: a replica is replaced by a voter",
         "node/members/member_upkeep.py",
-        "                    one.replica,\n",
-        "                    False,\n",
+        "                    replica=one.replica,\n",
+        "                    replica=False,\n",
         tests=f"{_REJOINS}::test_a_replica_stays_a_replica",
     ),
     Mutant(
