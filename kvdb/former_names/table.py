@@ -374,8 +374,10 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     },
     "kvdb.node.node": {"NodeNetwork": "kvdb.node.parts:NodeNetwork"},
     "kvdb.node.storage.compaction": {
+        "AGE_CHECK_SECONDS": "kvdb.node.storage.history_limit:AGE_CHECK_SECONDS",
         "GARBAGE": "kvdb.node.storage.garbage:GARBAGE",
         "HISTORY_SLACK": "kvdb.node.storage.history_limit:HISTORY_SLACK",
+        "LOW_SPACE_UNSHIPPED_BYTES": "kvdb.node.storage.log_compaction:LOW_SPACE_UNSHIPPED_BYTES",
         "SLICE_EVENTS": "kvdb.node.storage.sweeper:SLICE_EVENTS",
         "SWEEP_AHEAD": "kvdb.node.storage.sweeper:SWEEP_AHEAD",
     },
