@@ -17,7 +17,8 @@ from kvdb.wal.log import WriteAheadLog
 @define(slots=True, eq=False)
 class Stops:
     """
-    One method for each cause.  Its argument `why` is the message for the operator.
+    Stops this member, with one method for each cause.  In each, the argument `why` is
+    the message for the operator.
 
     @ivar halt: ends this member's part in Raft, with the reason for waiting requests.
     @ivar record: changes the given fields of the log's identity.

@@ -5,13 +5,16 @@ that command, the client adds with compare-and-set.
 An addition whose outcome is unknown never changes from one way to the other, because
 both could be applied.  Its idempotency key says which way it took.
 
-The additions of one client take turns, so they are applied in the order of their calls.
-Only threads add on the server side by side, since their calls have no order.  A retry
-does not wait either: an error in that wait would claim that nothing was added.
+A Twisted or asyncio client sends its additions to a counter one at a time, so they are
+applied in the order of their calls.  The threads of a blocking client send theirs
+concurrently, since overlapping calls of threads have no order.  A call with `retry_of`
+is also sent at once: if it waited for its turn during an outage, it could raise
+`Unavailable`, although its first attempt may have been applied.
 
 Rules of compare-and-set, so that no caller starves:
 
-* threads take turns too, so only different clients can conflict;
+* all additions of one client take turns, even those of threads, so only different
+  clients can conflict;
 * an addition that loses stands back once, and then competes in every round.  Pauses
   that grow would favor the newest addition over the oldest;
 * a loser writes as soon as it sees the next change, before the client that made the
