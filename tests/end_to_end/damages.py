@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import struct
 
-from kvdb.wal.records import HEAD, RecordType
-from kvdb.wal.segment import find_batch
+from kvdb.wal.records import HEAD, RecordType, decode_record, encode_record
+from kvdb.wal.segment import BATCH, find_batch, to_place
 
 _FOOTER_BYTES = 53
 _TRAILER_BYTES = 5  # after each block of a table: its compression and its checksum
@@ -73,3 +73,27 @@ def record_offsets(path, kind: RecordType):
         ]
         end = batch.end
     return offsets
+
+
+def flip_in_last_batch(path, offset):
+    """Flip one bit of a log segment, and erase the batches after the one it is in."""
+    content, end = path.read_bytes(), 0
+    while end <= offset:
+        end = find_batch(content, end).end
+    path.write_bytes(content[:end])
+    os.truncate(path, len(content))
+    flip(path, offset)
+
+
+def repeat_hard_state(path):
+    """Add a batch to a log segment that repeats its last hard state."""
+    content, end = path.read_bytes(), 0
+    while batch := find_batch(content, end):
+        end = batch.end
+    start = record_offsets(path, RecordType.HARD_STATE)[-1] - HEAD.size - 1
+    record = content[start : decode_record(content, start)[2]]
+    durable = to_place(int(path.name.removeprefix("log-"), 16), end)
+    with path.open("r+b") as file:
+        file.seek(end)
+        file.write(encode_record(RecordType.BATCH, BATCH.pack(durable, len(record))))
+        file.write(record)

@@ -20,7 +20,13 @@ import pytest
 
 from kvdb.wal.log import SEGMENT_BYTES
 from kvdb.wal.records import RecordType
-from tests.end_to_end.damages import flip, record_offsets, table_blocks
+from tests.end_to_end.damages import (
+    flip,
+    flip_in_last_batch,
+    record_offsets,
+    repeat_hard_state,
+    table_blocks,
+)
 from tests.support.processes import local_cluster, until
 
 pytestmark = pytest.mark.slow
@@ -155,6 +161,8 @@ CASES = {
     "log: peers' starts": (in_log(RecordType.PEER_STARTS, 1), REJOINS),
     "log: middle entry": (in_log(ENTRY, 0.5), REJOINS),
     "log: last entry": (in_log(ENTRY, 1), REJOINS),
+    # That looks like a torn write, so the store seems to belong to a later log.
+    "log: entry of last batch": (in_log(ENTRY, 1, harm=flip_in_last_batch), KEEPS_COPY),
     "log: first hard state": (in_log(RecordType.HARD_STATE, 0), KEEPS_COPY),
     "log: last hard state": (in_log(RecordType.HARD_STATE, 1), HARMLESS),
     "log: unused space": (flipped(SEGMENT), HARMLESS),
@@ -194,6 +202,9 @@ def stopped_cluster(directory, padding_bytes):
         for node in sorted(cluster.nodes.values(), key=lambda node: node is leader):
             node.stop()
     (directory / "data").rename(directory / "saved")
+    # Damage has another outcome in the last batch.  A member that stops adds one with
+    # its commit index, but not if that index came together with the last entry.
+    repeat_hard_state(max(directory.glob(f"saved/kvdb-{DAMAGED}/{SEGMENT}")))
     return cluster
 
 
