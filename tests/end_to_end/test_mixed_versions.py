@@ -162,8 +162,11 @@ def back_up(cluster, load):
         backup = cluster.leader().status()["backup"]
         return not backup["error"] and backup["revision"] >= revision
 
-    # A number from before the first full backup could not be restored.
-    until(lambda: has_reached(1), "the backup begins")
+    # A number could not be restored from before the first full backup, or from the
+    # gap that a release without continuous backup has left.
+    load.go_on(1)
+    written = load.revisions[load.count - 1]
+    until(lambda: has_reached(written), "the backup has caught up")
     load.go_on(1)
     number = load.count - 1
     until(lambda: has_reached(load.revisions[number]), "the backup goes on")
