@@ -56,6 +56,14 @@ def test_accidents_violate_no_rule():
     assert counts["automatic removals"] and counts["acknowledged writes"] > 200
 
 
+@pytest.mark.no_cover
+@pytest.mark.parametrize("seed", [1240, 2581, 2791])
+def test_a_copy_is_kept_if_only_a_follower_knows_of_its_fork(seed):
+    report = run(draw_accidents(seed))
+    assert report.violation is None
+    assert report.counts["data moved aside: its history has forked"]
+
+
 def test_a_seed_reproduces_its_accidents():
     case = draw_accidents(6, 24.0)
     assert run(case).hash == run(case).hash != run(evolve(case, faults=())).hash

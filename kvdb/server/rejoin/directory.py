@@ -68,6 +68,7 @@ class Found:
     @ivar error: why the data cannot be opened, if it cannot.
     @ivar peer_starts: the starts of other members that its log has seen.
     @ivar member_urls: the peer URLs of the other members in its store.
+    @ivar is_older_copy: whether its log says that a member has called it an older copy.
     """
 
     state: State = field(eq=False)
@@ -75,9 +76,13 @@ class Found:
     error: Exception | None = field(default=None, eq=bool)
     peer_starts: Mapping[int, PeerStart] = field(factory=dict, eq=False)
     member_urls: Sequence[str] = field(default=(), eq=False)
+    is_older_copy: bool = field(default=False, eq=False)
 
     def history(self, verdict: Verdict) -> History:
         """Whether the directory's history has forked, as far as `verdict` shows it."""
+        # The member that has said so may be the only one that knows, and not respond.
+        if self.is_older_copy:
+            return History.FORKED
         # If the cluster runs on older copies, it has forgotten starts of this one.
         if is_older_copy(verdict.sender, self.peer_starts):
             return History.FORKED
@@ -148,6 +153,7 @@ def examine_open(url: str, data: LogAndStore) -> Found:
         member_urls=[
             one.url for one in store.members.values() if one.id != identity.node_id
         ],
+        is_older_copy=identity.is_older_copy,
     )
 
 
@@ -176,4 +182,6 @@ def examine_damaged(
     )
     is_replaceable = request.instance_ids and not is_left_to_a_person(identity)
     state = State.DAMAGED if is_replaceable else State.LEFT_TO_A_PERSON
-    return Found(state, request, error, peer_starts)
+    return Found(
+        state, request, error, peer_starts, is_older_copy=identity.is_older_copy
+    )

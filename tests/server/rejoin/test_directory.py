@@ -58,3 +58,11 @@ def test_the_leaders_word_is_not_enough(error, of_store, leaders_starts, wanted)
     leader = MemberIdentity(1, 9, 0, "", Starts(len(leaders_starts), leaders_starts))
     verdict = Verdict(Ruling.JOIN, history=History.UNFORKED, sender=leader)
     assert found.history(verdict) is wanted
+
+
+@pytest.mark.parametrize("state", [State.OLDER_COPY, State.DAMAGED])
+def test_a_refusal_as_an_older_copy_outweighs_the_leaders_word(state):
+    request = RejoinRequest(identity=MemberIdentity(3, 5, 7, ""), has_data=True)
+    verdict = Verdict(Ruling.JOIN, history=History.UNFORKED)
+    assert Found(state, request).history(verdict) is History.UNFORKED
+    assert Found(state, request, is_older_copy=True).history(verdict) is History.FORKED
