@@ -1,17 +1,22 @@
 """Which errors count as a loss of data, and which histories as unforked."""
 
+from contextlib import closing
+from random import Random
+
 import pytest
+from twisted.internet.task import Clock
 
 from kvdb.node.storage.log_and_store import ForeignStore
 from kvdb.peer.handshake import MemberIdentity
 from kvdb.peer.rejoining import History, RejoinRequest, Ruling, Verdict
-from kvdb.server.rejoin.directory import Found, State, is_loss
+from kvdb.server.rejoin.directory import Found, State, examine_damaged, is_loss
+from kvdb.simulation.filesystem import SimulatedFileSystem
 from kvdb.store.engine.base import EngineCorrupt
 from kvdb.store.engine.rocks import _engine_error
 from kvdb.store.store import StoreFormatError
 from kvdb.wal.filesystem import CannotRead
 from kvdb.wal.instance import PartsDiffer
-from kvdb.wal.log import WalFormatError
+from kvdb.wal.log import WalFormatError, WalIdentity, WriteAheadLog
 from kvdb.wal.starts import PeerStart, Start, Starts
 
 
@@ -60,9 +65,16 @@ def test_the_leaders_word_is_not_enough(error, of_store, leaders_starts, wanted)
     assert found.history(verdict) is wanted
 
 
-@pytest.mark.parametrize("state", [State.OLDER_COPY, State.DAMAGED])
-def test_a_refusal_as_an_older_copy_outweighs_the_leaders_word(state):
-    request = RejoinRequest(identity=MemberIdentity(3, 5, 7, ""), has_data=True)
-    verdict = Verdict(Ruling.JOIN, history=History.UNFORKED)
-    assert Found(state, request).history(verdict) is History.UNFORKED
-    assert Found(state, request, is_older_copy=True).history(verdict) is History.FORKED
+@pytest.mark.parametrize(
+    ("was_refused", "wanted"), [(False, History.UNFORKED), (True, History.FORKED)]
+)
+def test_damage_does_not_hide_a_refusal_as_an_older_copy(was_refused, wanted):
+    clock = Clock()
+    disk = SimulatedFileSystem(clock, Random(1))
+    with closing(WriteAheadLog.open(disk, "/data/log", clock, 8 << 10)) as log:
+        log.set_identity(
+            WalIdentity(7, 3, 5, diverged=was_refused, is_older_copy=was_refused)
+        )
+    found = examine_damaged("", disk, "/data", EngineCorrupt("bad block"))
+    assert found.state is State.DAMAGED
+    assert found.history(Verdict(Ruling.JOIN, history=History.UNFORKED)) is wanted
