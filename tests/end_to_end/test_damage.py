@@ -161,7 +161,8 @@ CASES = {
     "log: peers' starts": (in_log(RecordType.PEER_STARTS, 1), REJOINS),
     "log: middle entry": (in_log(ENTRY, 0.5), REJOINS),
     "log: last entry": (in_log(ENTRY, 1), REJOINS),
-    # That looks like a torn write, so the store seems to belong to a later log.
+    # Damage in the last batch looks like a torn write, and is erased.  The store is
+    # then ahead of the log, so the log's starts say nothing about it.
     "log: entry of last batch": (in_log(ENTRY, 1, harm=flip_in_last_batch), KEEPS_COPY),
     "log: first hard state": (in_log(RecordType.HARD_STATE, 0), KEEPS_COPY),
     "log: last hard state": (in_log(RecordType.HARD_STATE, 1), HARMLESS),

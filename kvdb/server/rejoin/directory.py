@@ -80,7 +80,8 @@ class Found:
 
     def history(self, verdict: Verdict) -> History:
         """Whether the directory's history has forked, as far as `verdict` shows it."""
-        # The member that has said so may be the only one that knows, and not respond.
+        # The member that called this directory an older copy may be the only one that
+        # knows of the fork, and `verdict` need not include its response.
         if self.is_older_copy:
             return History.FORKED
         # If the cluster runs on older copies, it has forgotten starts of this one.
