@@ -39,8 +39,8 @@ MUTANTS: Final = (
     Mutant(
         "accidents: a copy whose history has forked is deleted",
         "server/rejoin/starting.py",
-        "self._history is History.UNFORKED",
-        "True",
+        "is_unforked = self._history is History.UNFORKED",
+        "is_unforked = True",
         seed=18,
         mode="accidents",
     ),

@@ -575,6 +575,21 @@ def test_a_forked_copy_outlasts_later_replacements_and_is_named():
     site.until(lambda: kept not in str(machine.node.status().warnings))
 
 
+@pytest.mark.parametrize("lose", [Site.damage_store, Site.flip_bit])
+def test_a_copy_is_kept_if_only_a_slow_follower_knows_of_its_fork(lose):
+    site = Site()
+    machine, witness = site.followers
+    known = witness.node.replacements.admission.peer_starts.known
+    met = known[machine.member_id]
+    of_other_copy = evolve(met.start, id=met.start.id ^ 1)
+    known[machine.member_id] = evolve(met, start=of_other_copy)
+    site.cluster.network.delays[witness.reactor.host, machine.reactor.host] = 1.2
+    lose(site, machine)
+    site.assert_heals(replacements=1)
+    site.wait(1.0)
+    assert [one[:9] for one in copies_of(machine)] == ["data.old-"]
+
+
 @pytest.mark.parametrize("name", ["data.rejoin-1", f"data.{77:016x}.rejoin-1"])
 def test_copies_of_release_0_6_0_and_of_another_cluster_are_kept(name):
     site = Site()

@@ -147,6 +147,11 @@ class RejoinService(Service):
         verdict = await self._first_verdict(asker, found)
         while verdict.ruling is not Ruling.AS_USUAL:
             verdict = await self._wait(asker, found, verdict)
+            would_delete = (
+                verdict.ruling is Ruling.JOIN and self._history is History.UNFORKED
+            )
+            if would_delete and await asker.hears_of_fork():
+                self._history = History.FORKED
             described, found = found, await self._open()
             if found != described:
                 verdict = await self._first_verdict(asker, found)

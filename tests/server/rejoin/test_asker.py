@@ -6,19 +6,23 @@ from twisted.internet.task import Clock
 
 from kvdb.peer.handshake import MemberIdentity
 from kvdb.peer.rejoining import History, RejoinRequest, Ruling, Verdict
-from kvdb.server.rejoin.asker import Asker
+from kvdb.server.rejoin.asker import LATE_SECONDS, Asker
 
 OWN, FOLLOWER, LEADER = (f"http://db{number}:1" for number in range(3))
 
 
 class Members:
-    """Stands in for `Exchanges`; a member without a verdict never responds."""
+    """Stands in for `Exchanges`; a request to a member without a verdict stays due."""
 
     def __init__(self, verdicts):
         self.verdicts = verdicts
+        self.due = []
 
     def ask(self, url, frame, read):
-        return succeed(self.verdicts[url]) if url in self.verdicts else Deferred()
+        if url in self.verdicts:
+            return succeed(self.verdicts[url])
+        self.due.append(Deferred())
+        return self.due[-1]
 
 
 def verdict_of(verdicts, listed=(FOLLOWER, LEADER), ticket=0, seconds=0):
@@ -86,6 +90,31 @@ def test_a_fork_that_any_member_has_seen_counts():
         LEADER: Verdict(Ruling.JOIN, is_from_leader=True, history=History.UNFORKED),
     }
     assert verdict_of(verdicts).history is History.FORKED
+
+
+@pytest.mark.parametrize(
+    ("late", "seconds", "wanted"),
+    [
+        ([Verdict(Ruling.LOST, history=History.FORKED), "connection lost"], 1, True),
+        (["connection lost", Verdict(Ruling.JOIN, history=History.FORKED)], 1, True),
+        ([Verdict(Ruling.LOST), Verdict(Ruling.JOIN)], 1, False),
+        ([Verdict(Ruling.LOST, history=History.FORKED)], LATE_SECONDS, True),
+        ([], LATE_SECONDS, False),
+    ],
+)
+def test_a_fork_counts_even_if_it_is_reported_after_its_round(late, seconds, wanted):
+    clock, heard = Clock(), []
+    members = Members({LEADER: Verdict(Ruling.JOIN, is_from_leader=True)})
+    asker = Asker(clock, members, [FOLLOWER, LEADER])
+    request = RejoinRequest(identity=MemberIdentity(3, 5, 7, OWN), has_data=True)
+    for _ in range(2):
+        assert Deferred.fromCoroutine(asker.ask(request)).called
+    Deferred.fromCoroutine(asker.hears_of_fork()).addCallback(heard.append)
+    assert not heard
+    for due, verdict in zip(members.due, late, strict=False):
+        due.callback(verdict)
+    clock.advance(seconds)
+    assert heard == [wanted]
 
 
 @pytest.mark.parametrize(
