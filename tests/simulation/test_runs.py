@@ -61,6 +61,14 @@ def test_a_lease_is_not_late_by_the_time_that_its_leaders_clock_lost() -> None:
 
 
 @pytest.mark.no_cover
+def test_a_lease_is_not_late_by_the_time_that_a_long_entry_has_added() -> None:
+    """With this seed, a deletion of 1.2 s ends just before the faults are repaired."""
+    report = run(draw_case(602, 36.0))
+    assert report.violation is None
+    assert report.counts["leases that ended at rest"] > 0
+
+
+@pytest.mark.no_cover
 def test_a_cluster_is_not_at_rest_while_a_member_stops() -> None:
     """With this seed, the leader is still stopping when the faults are repaired."""
     report = run(draw_case(30, 10.0))

@@ -88,6 +88,8 @@ class _Seen:
         member has known of it, by its clock.
     @ivar renewed_until: for each lease, also after its end, the virtual time until
         which the last renewal that this member applied keeps it.
+    @ivar entry_began: by its clock, since when it is in the middle of an entry.
+    @ivar extended_until: by its clock, until when long entries extend all leases.
     """
 
     member_id: int
@@ -107,6 +109,8 @@ class _Seen:
     votes: dict[int, int] = field(factory=dict)
     leases: dict[int, tuple[int, float]] = field(factory=dict)
     renewed_until: dict[int, float] = field(factory=dict)
+    entry_began: float | None = None
+    extended_until: float = 0.0
 
     @property
     def last(self) -> int:
@@ -188,6 +192,13 @@ class Observer:
             # The last event was checked: its changes to the log may be on disk.
             return
         self._check_whole_entries(machine, store, seen)
+        if store.is_preparing and seen.entry_began is None:
+            seen.entry_began = machine.reactor.peek()
+        elif not store.is_preparing and seen.entry_began is not None:
+            # Every lease now lasts for as long again as the entry took.
+            now = machine.reactor.peek()
+            seen.extended_until = max(seen.extended_until, 2 * now - seen.entry_began)
+            seen.entry_began = None
         if store.applied_index != seen.applied:
             self._look_at_state(machine.node_id, store, seen)
             self._look_at_leases(machine, store, seen)
@@ -570,7 +581,7 @@ class Observer:
         The machine's clock must run at the normal speed.
         """
         assert machine.node is not None, "a leader runs"
-        known = self._seen[machine.node_id].leases
+        seen = self._seen[machine.node_id]
         ahead = machine.reactor.peek() - machine.timeline.now
         disturbed = max(self.disturbed_at, self.outages.last_end, key=lambda at: at.now)
         # Leases age by the leader's clock.  If that has run slowly since the cluster
@@ -580,8 +591,9 @@ class Observer:
         ends = {}
         for lease in machine.node.store.leases.by_id.values():
             # After an outage, clients get time to renew their leases.
-            renewed = max(known[lease.id][1] - ahead, recovered)
-            ends[lease.id] = renewed + lease.ttl + GRACE_SECONDS
+            renewed = max(seen.leases[lease.id][1] - ahead, recovered)
+            end = max(renewed + lease.ttl, seen.extended_until - ahead)
+            ends[lease.id] = end + GRACE_SECONDS
         return ends
 
 
