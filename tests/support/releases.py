@@ -20,6 +20,7 @@ RELEASES = {
     "4ad2a2c": 7,
     "67e655b": 8,
     "3a01262": 9,
+    "2baf464": 10,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
