@@ -42,6 +42,7 @@ from typing import Any, Final
 from attrs import define, field
 
 from kvdb.node.leases.lease_expiry import GRACE_SECONDS
+from kvdb.node.leases.working_time import Outage, reconnect_deadline
 from kvdb.node.node import Node
 from kvdb.raft.messages import Entry, EntryType, Message, MessageType, Role
 from kvdb.simulation.checks.chronicle import NO_MOMENT, Chronicle, Moment
@@ -89,7 +90,7 @@ class _Seen:
     @ivar renewed_until: for each lease, also after its end, the virtual time until
         which the last renewal that this member applied keeps it.
     @ivar entry_began: by its clock, since when it is in the middle of an entry.
-    @ivar extended_until: by its clock, until when long entries extend all leases.
+    @ivar long_entries: by its clock, when each such entry ended, and how long it took.
     """
 
     member_id: int
@@ -110,7 +111,7 @@ class _Seen:
     leases: dict[int, tuple[int, float]] = field(factory=dict)
     renewed_until: dict[int, float] = field(factory=dict)
     entry_began: float | None = None
-    extended_until: float = 0.0
+    long_entries: list[Outage] = field(factory=list)
 
     @property
     def last(self) -> int:
@@ -195,9 +196,8 @@ class Observer:
         if store.is_preparing and seen.entry_began is None:
             seen.entry_began = machine.reactor.peek()
         elif not store.is_preparing and seen.entry_began is not None:
-            # Every lease now lasts for as long again as the entry took.
             now = machine.reactor.peek()
-            seen.extended_until = max(seen.extended_until, 2 * now - seen.entry_began)
+            seen.long_entries.append(Outage(now, now - seen.entry_began))
             seen.entry_began = None
         if store.applied_index != seen.applied:
             self._look_at_state(machine.node_id, store, seen)
@@ -592,7 +592,10 @@ class Observer:
         for lease in machine.node.store.leases.by_id.values():
             # After an outage, clients get time to renew their leases.
             renewed = max(seen.leases[lease.id][1] - ahead, recovered)
-            end = max(renewed + lease.ttl, seen.extended_until - ahead)
+            end = renewed + lease.ttl
+            # Renewals that have waited behind a long entry get time too.
+            if extended := reconnect_deadline(seen.long_entries, lease.ttl):
+                end = max(end, extended - ahead)
             ends[lease.id] = end + GRACE_SECONDS
         return ends
 
