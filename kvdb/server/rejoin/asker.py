@@ -35,6 +35,7 @@ LATE_SECONDS: Final = 10.0
 """The longest wait for the verdicts that are still due after the last round."""
 
 _LOOK_SECONDS: Final = 0.05
+"""The interval at which a process checks whether verdicts are still due."""
 
 
 @define(slots=True, eq=False)
@@ -74,7 +75,10 @@ class Asker:
     async def hears_of_fork(self) -> bool:
         """
         Whether any member has reported a fork, in any round.  A round may end with the
-        leader's verdict, so this first waits for the members that are slower.
+        leader's verdict, so this first waits up to `LATE_SECONDS` for the others.
+
+        A report about a directory that a mount has since replaced counts too, which can
+        only cause a copy to be kept.
         """
         deadline = self.clock.seconds() + LATE_SECONDS
         while self._due and self.clock.seconds() < deadline:

@@ -89,8 +89,10 @@ class _Seen:
         member has known of it, by its clock.
     @ivar renewed_until: for each lease, also after its end, the virtual time until
         which the last renewal that this member applied keeps it.
-    @ivar entry_began: by its clock, since when it is in the middle of an entry.
-    @ivar long_entries: by its clock, when each such entry ended, and how long it took.
+    @ivar entry_began: when the member began to apply a log entry that takes several
+        turns of the reactor, by its own clock; None if it is not applying one.
+    @ivar long_entries: for each entry that took several turns, when the member finished
+        it and how long it took, by its own clock.  Such an entry extends all leases.
     """
 
     member_id: int
