@@ -86,6 +86,8 @@ def run_suite(
     **variables: str,
 ) -> Checks:
     """Run a program that prints `N passed` at its end, as pytest does."""
+    # pytest searches upwards for its settings, and must not find this project's.
+    (bench.kept / "pytest.ini").touch()
     path = bench.directory / "suite.log"
     with path.open("wb") as log:
         process = subprocess.Popen(

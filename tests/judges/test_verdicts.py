@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.judges.catalogue import RUNS_TO_ITS_END, Judge, run_suite
+from tests.judges.catalogue import RUNS_TO_ITS_END, Bench, Judge, run_suite
 from tests.judges.checks import Checks
 from tests.judges.go_tests import run_tests
 from tests.judges.verdicts import judged
@@ -98,3 +98,14 @@ def test_the_goroutines_of_a_test_that_hangs_are_kept(tmp_path):
     found = run_tests(tmp_path / "hangs", tmp_path, ".", "etcd", seconds=1)
     assert list(found.failed) == ["TestHangs"]
     assert "waitForever" in (tmp_path / "logs/TestHangs.log").read_text()
+
+
+@pytest.mark.slow
+def test_a_suite_ignores_the_settings_of_the_checkout_around_it(tmp_path):
+    (tmp_path / "pytest.ini").write_text("[pytest]\naddopts = -p only_in_the_checkout")
+    bench = Bench("etcd", tmp_path / "judges", tmp_path / "judges/run")
+    bench.directory.mkdir(parents=True)
+    (bench.directory / "test_it.py").write_text("def test_it(): pass")
+    command = [sys.executable, "-m", "pytest"]
+    checks = run_suite(bench, command, 120, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert (len(checks.passed), checks.failed) == (1, {})
