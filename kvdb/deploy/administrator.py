@@ -251,18 +251,8 @@ class Administrator:
         self._write_own_profile(renew=False)
         for machine in self.record.machines:
             self._write_machine(machine, self.record.days, renew=False)
-        for user in self.current_clients():
+        for user in self.record.clients:
             self._write_client(user, self.record.days, renew=False)
-
-    def current_clients(self) -> list[str]:
-        """
-        Return the users from `cert issue`, without those that were retired by deleting
-        their directories.  During a rotation all count, because a directory may only
-        have been moved to its client, which the new CA would lock out.
-        """
-        is_rotating = len(self.trusted()) > 1
-        clients = self.record.clients
-        return [one for one in clients if is_rotating or self.client_path(one).exists()]
 
     def renew(self, days: int) -> None:
         """Write new keys, and certificates that are valid for `days`, for machines."""

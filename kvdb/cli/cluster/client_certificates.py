@@ -55,7 +55,7 @@ def _issued_findings(admin: Administrator) -> Iterator[str]:
         try:
             certificate = read_certificates(directory / CLIENT_PAIR[0])[0]
         except FileNotFoundError:
-            continue  # the client is retired
+            continue  # the files were deleted, or moved to the client
         except (DeployError, OSError) as error:
             problem: str | None = f"cannot be read ({error})"
         else:
@@ -68,8 +68,8 @@ def _issued_findings(admin: Administrator) -> Iterator[str]:
             yield (
                 f"the certificate of the client {user} {problem}: run kvdbctl cert"
                 f" issue {name} --renew, and copy the files to the client.  To retire"
-                f" the client instead, run kvdbctl user delete {name}, and then rm -r"
-                f" {files}"
+                f" the client instead, run kvdbctl user delete {name}, take it out of"
+                f" clients in cluster.toml, and run rm -r {files}"
             )
     if ending_with_ca:
         yield (

@@ -94,7 +94,7 @@ def reminders(admin: Administrator) -> list[str]:
     if rotation.is_due(admin) and rotation.current_step(admin) is rotation.Step.NONE:
         end = authority.certificate.not_valid_after_utc
         notes.append(f'the CA is valid until {end:%Y-%m-%d}: run "cert rotate-ca"')
-    for user in admin.current_clients():
+    for user in admin.record.clients:
         path = admin.client_path(user) / CLIENT_PAIR[0]
         key = path.with_name(CLIENT_PAIR[1])
         try:

@@ -4,6 +4,7 @@ import shutil
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from attrs import evolve
 
 from kvdb.cli.cluster.client_certificates import certificate_findings
 from kvdb.deploy.administrator import open_administrator
@@ -37,8 +38,17 @@ def test_an_expiry_is_reported_until_the_client_is_retired(admin, life, notice):
     [line] = findings(admin.path, life + 1)
     assert "expired on" in line and line.endswith(f"rm -r {client}")
     shutil.rmtree(client)
+    assert not findings(admin.path, life + 1)
+    admin.change(evolve(admin.record, clients=[]))
     admin.refresh()
-    assert not client.exists() and not findings(admin.path, life + 1)
+    assert not client.exists()
+
+
+def test_a_listed_client_gets_its_directory_again(admin):
+    client = admin.issue("billing", 365, renew=False)
+    shutil.rmtree(client)
+    admin.refresh()
+    assert (client / "client.crt").exists()
 
 
 def test_clients_that_end_with_their_ca_share_a_line(admin):
