@@ -436,14 +436,11 @@ class Agent:
         with self._unpacked({"key": identity} if identity else {}) as directory:
             if identity:
                 environment["KVDB_BACKUP_IDENTITY_FILE"] = str(directory / "key")
-            # A lent login needs the machine's CA too, but a fresh machine may lack the
-            # file.
-            if os.path.isfile(own.get("AWS_CA_BUNDLE", "")):
-                environment["AWS_CA_BUNDLE"] = own["AWS_CA_BUNDLE"]
+            # A lent login needs the machine's CA too, but a fresh machine may lack it.
+            trusted = certificates_in(own.get("AWS_CA_BUNDLE", ""))
             if ca_bundle:
-                trusted = base64.b64decode(ca_bundle)
-                with suppress(KeyError, OSError):  # a fresh machine has no such file
-                    trusted += b"\n" + Path(own["AWS_CA_BUNDLE"]).read_bytes()
+                trusted += b"\n" + base64.b64decode(ca_bundle)
+            if trusted:
                 (directory / "ca.crt").write_bytes(trusted)
                 environment["AWS_CA_BUNDLE"] = str(directory / "ca.crt")
             command = [program, *words, "--json"]
@@ -741,6 +738,15 @@ class Agent:
                         _send(RESPONSE_MARK + json.dumps({"note": note}))
                 else:
                     return process.returncode, output, log
+
+
+def certificates_in(path: str) -> bytes:
+    """Return a file of PEM certificates; nothing if it is unreadable or has none."""
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(path)
+        return Path(path).read_bytes()
+    except OSError:
+        return b""
 
 
 def outcome_of(status: int, output: str, log: str) -> dict[str, Any]:

@@ -41,7 +41,13 @@ from kvdb.deploy.administrator import (
     new_machine,
     voters_among,
 )
-from kvdb.deploy.apply.agent import EXTRA_MODULES, PROGRESS_SECONDS, encoded, outcome_of
+from kvdb.deploy.apply.agent import (
+    EXTRA_MODULES,
+    PROGRESS_SECONDS,
+    certificates_in,
+    encoded,
+    outcome_of,
+)
 from kvdb.deploy.apply.connection import Remote
 from kvdb.deploy.apply.plan import Choices, Contents, Plan, Target
 from kvdb.deploy.apply.refounding import Refounding
@@ -503,11 +509,13 @@ def _secrets(
                 f"the file in {IDENTITY_VARIABLE} cannot be read: {error.strerror}"
             ) from None
     if place.startswith("s3://") and (name := environment.get("AWS_CA_BUNDLE")):
-        try:
-            found["ca_bundle"] = encoded(Path(name).expanduser().read_bytes())
-        except OSError as error:
-            # The machines may trust the storage without it.
-            report(f"warning: your AWS_CA_BUNDLE is not used: {error.strerror}")
+        if certificates := certificates_in(os.path.expanduser(name)):
+            found["ca_bundle"] = encoded(certificates)
+        else:  # the machines may trust the storage without it
+            report(
+                "warning: your AWS_CA_BUNDLE is not used: it names no readable file of"
+                " PEM certificates"
+            )
     if place.startswith("s3://") and _S3_VARIABLES[0] in environment:
         found["variables"] = {
             n: environment[n] for n in _S3_VARIABLES if n in environment

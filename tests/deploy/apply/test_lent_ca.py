@@ -1,11 +1,13 @@
 """The CAs that a machine trusts while it restores from S3."""
 
 from base64 import b64encode
+from pathlib import Path
 
 import pytest
 
 from kvdb.deploy.apply.agent import Agent
 from kvdb.deploy.apply.restore import _secrets
+from tests.support.certificates import Authority
 
 
 @pytest.mark.parametrize("login", [None, {"AWS_ACCESS_KEY_ID": "made-up"}])
@@ -17,16 +19,20 @@ def test_the_cas_of_the_machine_and_of_the_operator_count(tmp_path, owners, logi
     program.write_text('#!/bin/sh\ncat "$AWS_CA_BUNDLE"\n')
     program.chmod(0o700)
     (tmp_path / "etc/kvdb/kvdb.env").write_text(f"AWS_CA_BUNDLE={tmp_path}/ca\n")
+    cas = {one: Path(Authority(tmp_path / one).path).read_text() for one in owners}
     if "machine" in owners:
-        (tmp_path / "ca").write_text("machine")
-    lent = b64encode(b"operator").decode() if "operator" in owners else None
+        (tmp_path / "ca").write_text(cas["machine"])
+    lent = b64encode(cas.get("operator", "").encode()).decode() or None
     outcome = Agent(tmp_path).offline("1", [], variables=login, ca_bundle=lent)
-    assert set(outcome["output"].split()) == owners
+    assert set(outcome["output"].split()) == set("".join(cas.values()).split())
     assert not list((tmp_path / "run").iterdir())
 
 
-def test_a_missing_ca_file_stops_no_restore(tmp_path, monkeypatch):
-    missing, reports = {"AWS_CA_BUNDLE": str(tmp_path / "missing")}, []
+@pytest.mark.parametrize("name", ["missing", "text", ".", "~no-such-user/ca"])
+def test_an_unusable_ca_file_stops_no_restore(tmp_path, monkeypatch, name):
+    monkeypatch.chdir(tmp_path)
+    Path("text").write_text("no certificate")
+    missing, reports = {"AWS_CA_BUNDLE": name}, []
     login = {"AWS_ACCESS_KEY_ID": "made-up", "AWS_ENDPOINT_URL": "http://127.0.0.1:1"}
     assert _secrets("s3://b", login | missing, reports.append) == {"variables": login}
     assert "AWS_CA_BUNDLE is not used" in reports[0]
