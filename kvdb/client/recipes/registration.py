@@ -18,7 +18,7 @@ from kvdb.client.leased.tasks import Flag, is_discarded
 from kvdb.client.leases import KeptLease, leased_key
 from kvdb.client.model import KeyValue, Omitted
 from kvdb.client.network.addresses import Key
-from kvdb.client.recipes.context import Context, wait_unless_lost
+from kvdb.client.recipes.context import PERMANENT_ERRORS, Context, wait_unless_lost
 from kvdb.client.recipes.service import Service
 from kvdb.client.txn import Compare, Get, Put
 from kvdb.common.api_limits import MAX_TTL
@@ -154,12 +154,12 @@ async def confirm_removal(registration: Registration) -> None:
     """
     End the lease that a cancelled `keep_registered` may have left, however long an
     outage lasts.  Leases do not age meanwhile, so the key would stay for its whole TTL
-    afterwards.
+    afterwards.  If that request is refused, the lease is left to expire.
     """
     context, failures = registration._context, 0
     while registration._lease_id:
         try:
-            with suppress(NotFound):
+            with suppress(NotFound, *PERMANENT_ERRORS):
                 await context.client.end_lease(registration._lease_id)
             registration._lease_id = ""
         except ClientError as error:

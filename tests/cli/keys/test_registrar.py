@@ -7,7 +7,7 @@ from unittest.mock import Mock
 from twisted.internet.task import deferLater
 
 from kvdb.cli.keys.run import registrar
-from kvdb.client import Client, UnexpectedResponse
+from kvdb.client import Client, Forbidden, UnexpectedResponse
 from kvdb.client.testing import FakeCluster
 
 
@@ -39,6 +39,13 @@ def test_a_server_that_fell_sick_in_an_outage_is_removed_after_it(monkeypatch):
     for member in cluster.members.values():
         member.start()
     assert not is_listed_after(15)
+    sickness = None
+    assert is_listed_after(5)
+    sickness, refusal = "status 1", Mock(side_effect=Forbidden("403"))
+    with monkeypatch.context() as patch:  # a proxy that passes no DELETE
+        patch.setattr(Client, "end_lease", refusal)
+        assert not is_listed_after(330)
+    assert refusal.call_count <= 2
     sickness = None
     assert is_listed_after(5)
     cluster.run(keeper.stop())
