@@ -26,6 +26,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
+from contextlib import suppress
 from functools import cache, partial
 from importlib import import_module
 from operator import attrgetter
@@ -107,6 +108,9 @@ LONG_SECONDS: Final = 300.0
 The timeout in seconds for counting or deleting the keys with a prefix, which takes long
 if there are many.
 """
+
+_SHORT_LINE_KEYS: Final = 7
+"""With more keys than this below a lock, `owner` lets the member find the oldest."""
 
 PAGE_KEYS: Final = 100
 MAX_PAGE_KEYS: Final = 1000
@@ -1027,9 +1031,15 @@ class Client(LeaseCalls, ClusterCalls, ProcessLocal):
             from kvdb.client.operations.compound import ListKeys
 
         prefix = key_of("name", name) + b"/"
-        first = await self._compound.children(ListKeys(prefix, 1, children="oldest"))
-        if first is not None:
-            return next(iter(first.entries), None)
+        page = await anext(self.pages(prefix, page_keys=_SHORT_LINE_KEYS))
+        entries = [one for one in page.entries if is_contender(one.key, prefix)]
+        if page.next is None:
+            return min(entries, key=attrgetter("create_revision"), default=None)
+        # A reader may be behind a proxy that passes only GET, and refuses in any way.
+        with suppress(ClientError):
+            oldest_child = ListKeys(prefix, 1, children="oldest")
+            if (first := await self._compound.children(oldest_child)) is not None:
+                return next(iter(first.entries), None)
         oldest = None
         async for entry in self.list(prefix):
             if not is_contender(entry.key, prefix):
@@ -1112,7 +1122,7 @@ class Client(LeaseCalls, ClusterCalls, ProcessLocal):
     ) -> Registration:
         """
         Return a registration, which keeps `key` in existence during an `async with`
-        block, and writes the key again after an outage or a deletion.
+        block, and writes the key again if it is deleted or its lease has ended.
 
         @param ttl: seconds after which the key is deleted if this process dies.
         """

@@ -128,8 +128,11 @@ class _Database(Unreplicated):
         super().__init__(member.watches, member.backups, cluster.lease_expiry)
 
     def _check(self) -> None:
-        if self._member.failure is not None:
-            raise self._member.failure
+        if isinstance(failure := self._member.failure, UnknownMember):
+            # Clients believe a 404 only if it has a real member's words.
+            raise UnknownMember(f"member 0 is not in the cluster: {failure}")
+        if failure is not None:
+            raise failure
         if self._cluster.leader is None:
             raise NoLeader("no leader is known", "Start a majority of the members.")
 

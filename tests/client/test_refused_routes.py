@@ -133,6 +133,29 @@ def test_a_counter_whose_key_is_refused_too_raises(cluster, proxy, status):
         cluster.client().counter("/elsewhere").add(ttl=60)
 
 
+@pytest.mark.parametrize("status", [200, 403, 501, 503])
+@pytest.mark.parametrize("contenders", [2, 20])
+def test_an_owner_is_found_with_lists_alone(cluster, proxy, status, contenders):
+    proxy.status, proxy.routes = status, {"GET /_/kv"}
+    client = cluster.client()
+    for number in range(contenders, 0, -1):
+        client.put(f"/shop/e/{number:02}", str(number))
+    assert client.owner("/shop/e").value == b"%d" % contenders
+    assert contenders > 2 or not proxy.refused
+
+
+def test_abandoned_jobs_return_through_a_limit_on_bodies(cluster, proxy):
+    proxy.refusal = lambda endpoint, request: (
+        len(request.body or b"") > 4096 and HTTPResponse(endpoint, 413, {}, b"")
+    )
+    client = cluster.client()
+    for number in range(30):
+        for part in ("jobs", "claimed"):
+            client.put(f"/q/_queue/{part}/{number:032x}", "1")
+    assert client.queue("/q").claim(timeout=0).ack()
+    assert client.count("/q/_queue/waiting/") == 29
+
+
 def routes_in_guide(recipe):
     page = (ROOT / "docs/guides/proxies.md").read_text()
     table = page.partition("| recipe | routes |")[2].partition("\n\n")[0]

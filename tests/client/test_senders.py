@@ -7,6 +7,7 @@ import pytest
 from kvdb.client import NotFound, OutcomeUnknown, Unavailable, UnexpectedResponse
 from kvdb.client.errors import revision_of_etag
 from kvdb.client.testing import FakeCluster
+from kvdb.database import UnknownMember
 from tests.client.scripted import answer, cut, problem, put_script
 
 ENVOY = b"upstream connect error or disconnect/reset before headers. "
@@ -74,6 +75,13 @@ def test_a_foreign_404_neither_means_a_missing_key_nor_settles_a_write(body):
         cluster.run(client.delete("/k"))
     with pytest.raises(UnexpectedResponse):
         cluster.run(client.get("/k", default="yes"))
+
+
+def test_a_404_that_a_test_gives_to_a_member_is_believed():
+    cluster = FakeCluster()
+    cluster.members[1].failure = UnknownMember("no such member")
+    with pytest.raises(NotFound, match="no such member"):
+        cluster.run(cluster.client(cluster.endpoints[:1]).remove_member(2))
 
 
 def test_a_coding_may_follow_the_revision():

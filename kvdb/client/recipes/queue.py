@@ -52,6 +52,7 @@ from kvdb.client.errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from kvdb.client.fallbacks.addition import REFUSAL_STATUSES
 from kvdb.client.leased.tasks import Flag, Overdue, Task, is_discarded, sleep
 from kvdb.client.leases import KeptLease, leased_key
 from kvdb.client.logs import logger
@@ -211,6 +212,15 @@ class _Keys:
         Move the jobs that still have these claims to the end of the queue, and return
         their number.  There may be up to `PUT_BACK_JOBS`.
         """
+        try:
+            return await self._put_back_together(claims)
+        except ClientError as error:
+            if len(claims) == 1 or error.status not in REFUSAL_STATUSES:
+                raise
+        # A proxy may limit the size of a request.
+        return sum([await self._put_back_together([claim]) for claim in claims])
+
+    async def _put_back_together(self, claims: Sequence[_Claim]) -> int:
         position = await self.revision()
         while claims:
             operations: list[Operation] = []

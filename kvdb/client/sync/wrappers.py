@@ -229,7 +229,7 @@ class WatchedMapping(_Service[mapping.WatchedMapping[T]], MappingState[T]):
 class Registration(_Service[registration.Registration], RegistrationState):
     """
     A key that exists during a `with` block, and is written again whenever it is
-    deleted or its lease is lost.
+    deleted or its lease has ended.
     """
 
 
