@@ -49,7 +49,7 @@ MUTANTS: Final = (
         "node/parts.py",
         "self._update_log_identity(has_conflict=True)",
         "pass",
-        seed=7,
+        tests="tests/simulation/test_accidents.py -k later_term",
         mode="accidents",
     ),
     Mutant(

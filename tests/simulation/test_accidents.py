@@ -86,6 +86,19 @@ def test_a_conflict_is_seen_and_a_later_change_is_a_violation(snapshot_count):
         cluster.harm.audit()
 
 
+def test_a_conflict_is_remembered_when_a_later_term_hides_it():
+    cluster = busy_cluster(snapshot_count=5)
+    roll_back(cluster, [1, 2], others_wait=10.0)
+    wait(cluster, 20.0)
+    assert cluster.harm.facts[3].has_conflict
+    # The next leader's term begins after all of member 3's entries.
+    cluster.while_stopped(
+        list(cluster.machines.values()), Random(1), "", lambda _: None
+    )
+    wait(cluster, 20.0)
+    cluster.harm.audit()
+
+
 def test_what_the_operator_destroys_is_not_counted():
     cluster = busy_cluster()
     roll_back(cluster, [1, 2, 3], others_wait=0.0)
