@@ -12,7 +12,7 @@ from contextlib import ExitStack
 import pytest
 
 from kvdb.client.sync import Client
-from tests.end_to_end.test_mixed_versions import (
+from tests.end_to_end.mixed_cluster import (
     Code,
     check_agreement,
     data_of,

@@ -15,7 +15,6 @@ import itertools
 import json
 import os
 import shutil
-import ssl
 import threading
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
@@ -24,7 +23,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from kvdb.client import TLS, ClientError, txn
+from kvdb.client import ClientError, txn
 from kvdb.client.sync import Client
 from kvdb.offline.backups.backup_store import temporary_store
 from kvdb.offline.directory import read_log, read_store
@@ -32,8 +31,17 @@ from kvdb.offline.sources import open_source
 from kvdb.store.history import MAX_WHOLE_EVENTS
 from kvdb.store.releases import HISTORIES_VERSION, MAX_VERSION, NEWEST_STORED_VERSION
 from tests.end_to_end.measures import first_index
+from tests.end_to_end.mixed_cluster import (
+    Code,
+    check_agreement,
+    data_of,
+    lead,
+    listed,
+    post,
+    restart,
+    secure,
+)
 from tests.releases.samples import is_voter
-from tests.support.certificates import Authority
 from tests.support.kvdbctl import kvdbctl
 from tests.support.processes import PATIENCE, LocalCluster, until
 from tests.support.releases import (
@@ -110,49 +118,6 @@ def under_load(cluster, tls):
         assert load.leases
         for lease in load.leases:
             assert list(client.lease_keys(lease)) == [f"/l/{lease}".encode()]
-
-
-def secure(cluster):
-    """Give the members certificates, and return the settings of their clients."""
-    authority = Authority(cluster.directory / "ca")
-    for node in cluster.nodes.values():
-        pair = authority.issue("127.0.0.1")
-        node.options += [
-            *("--cert-file", pair.cert, "--key-file", pair.key),
-            *("--peer-cert-file", pair.cert, "--peer-key-file", pair.key),
-            *("--peer-trusted-ca-file", authority.path, "--peer-client-cert-auth"),
-        ]
-        node.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        node.tls.load_verify_locations(authority.path)
-    return TLS.from_files(authority.path)
-
-
-class Code:
-    """
-    What a member runs.
-
-    @ivar tree: the directory of the code; None for this release.
-    @ivar options: those that other releases may not know.
-    """
-
-    def __init__(self, tree, options):
-        self.tree, self.options = tree, options
-
-    def start(self, node):
-        common = node.options
-        node.tree, node.options = self.tree, common + self.options
-        node.start()
-        node.options = common
-
-
-def restart(node, code):
-    node.stop()
-    code.start(node)
-    node.wait_ready()
-    until(
-        lambda: all(m["connected"] is not False for m in node.status()["members"]),
-        "it is connected",
-    )
 
 
 def back_up(cluster, load):
@@ -309,21 +274,6 @@ LARGE = MAX_WHOLE_EVENTS + 48
 """Keys that 0.4.0 deletes in several revisions, and 0.5.0 in one that has parts."""
 
 
-def post(node, path, body):
-    response = node.ask("POST", path, json.dumps(body).encode())
-    assert response.status in (200, 201), response
-    return response.json()
-
-
-def listed(node, prefix):
-    """The keys with their values, revisions and leases."""
-    page = node.ask("GET", f"/_/kv?prefix={prefix}&limit=1000").json()
-    assert page["next"] is None
-    for key in page["keys"]:
-        key.pop("seconds_left", None)  # it changes, and earlier releases lack it
-    return page["keys"]
-
-
 def delete_many(node, lease=None):
     """
     Put many keys, and delete them as a range, or by ending their `lease`.  Return the
@@ -385,19 +335,6 @@ def use_features_in_mixed_cluster(cluster, leader, learners_code):
     learners_code.start(learner)
     learner.wait_ready()
     until(lambda: member_of(leader, learner)["role"] == "follower", "it is promoted")
-
-
-def check_agreement(cluster):
-    """Without load: all members have the same keys, leases and history."""
-
-    def state(node):
-        keys = listed(node, "/")  # which also waits until it has applied every write
-        leases = [one["id"] for one in node.ask("GET", "/_/leases").json()["leases"]]
-        digest = post(node, "/v3/maintenance/hashkv", {})["hash"]
-        return keys, leases, digest, node.status()["alarms"]
-
-    first, *others = map(state, cluster.nodes.values())
-    assert others == [first] * len(others) and first[-1] == []
 
 
 def test_the_features_of_format_5_wait_for_the_last_member(tmp_path, tmp_path_factory):
@@ -500,14 +437,6 @@ def test_the_sweep_of_format_6_waits_for_the_last_member(tmp_path, tmp_path_fact
         check_agreement(cluster)
     finally:
         cluster.end()
-
-
-def data_of(node):
-    return node.directory / f"data/kvdb-{node.number}"
-
-
-def lead(node):
-    post(node, "/_/leader", {"id": node.status()["id"]})
 
 
 def compact_at_deletion(node):
