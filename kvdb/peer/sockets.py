@@ -8,6 +8,7 @@ heartbeat would wait behind so much data for longer than an election timeout.
 from __future__ import annotations
 
 import socket
+import sys
 from typing import Any, Final
 
 MAX_PEER_UNSENT_BYTES: Final = 128 << 10
@@ -16,7 +17,10 @@ The unsent bytes that the kernel may buffer for one peer connection, in addition
 those in flight.  A small buffer keeps heartbeats from waiting behind entries.
 """
 
-_OPTION: Final[int | None] = getattr(socket, "TCP_NOTSENT_LOWAT", None)
+# A Python that was built against old headers lacks the name, but Linux has the option.
+_OPTION: Final[int | None] = getattr(
+    socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None
+)
 
 
 def socket_of(transport: Any) -> socket.socket | None:
