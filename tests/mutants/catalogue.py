@@ -1053,7 +1053,7 @@ MUTANTS: Final = (
         "            return done\n"
         "        self._waiting.append(done)\n"
         "        if not self._syncing:\n",
-        seed=3,
+        seed=10,
     ),
     Mutant(
         "the log keeps overwritten entries",
@@ -1069,7 +1069,7 @@ MUTANTS: Final = (
         "        if entry.index <= self.last_index():\n"
         "            return\n"
         "        self._note(",
-        seed=4,
+        seed=16,
     ),
     Mutant(
         "two segments are preallocated at once",
@@ -1104,7 +1104,7 @@ MUTANTS: Final = (
         "wal/records.py",
         "        if crc32c(encoded[HEAD.size :]) != checksum:\n",
         "        if checksum < 0:\n",
-        seed=3,
+        seed=28,
     ),
     Mutant(
         "the log is compacted before the store is flushed",
@@ -1345,7 +1345,7 @@ MUTANTS: Final = (
         "node/writes/proposals.py",
         "        if waiting.term != _QUEUED:\n            return OutcomeUnknown(\n",
         "        if waiting.term == _UNKNOWN:\n            return OutcomeUnknown(\n",
-        seed=3,
+        seed=42,
     ),
     Mutant(
         "a proposal is accepted by the leader of another term",
@@ -1539,7 +1539,7 @@ MUTANTS: Final = (
         "rest/context.py",
         "None if request.has_passed_barrier else self.database.read_for",
         "None",
-        seed=4,
+        seed=5,
     ),
     Mutant(
         "the fast path ignores Transfer-Encoding",
@@ -1568,7 +1568,7 @@ MUTANTS: Final = (
         "self.rolling_hash, keys, revision\n",
         "self.rolling_hash, keys, revision,\n"
         '            *([self._keys.recent] if hasattr(self, "_keys") else []),\n',
-        seed=3,
+        seed=5,
     ),
     Mutant(
         "entries contained in a snapshot are applied again",
