@@ -164,3 +164,7 @@ def test_a_flood_among_other_faults_passes_all_checks() -> None:
     assert report.violation is None
     assert report.counts[f"fault: {FLOOD_AMONG_FAULTS}"] == 1
     assert report.counts["puts of a flood: done"] > 0
+
+
+def test_a_grant_that_waits_behind_a_flood_is_no_missed_renewal() -> None:
+    assert run(draw_flood(2286, "flood over gRPC")).violation is None

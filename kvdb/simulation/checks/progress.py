@@ -185,7 +185,11 @@ class Progress:
                 raise self._violation(
                     f"a lease ended although it was renewed through member {member}"
                 )
-            if cluster.timeline.now - holder.confirmed_at > holder.ttl:
+            waited = cluster.timeline.now - holder.confirmed_at
+            if lease is None:  # a grant waits its turn, like any other write
+                if waited > TTL_TIMEOUTS * cluster.plan.node.request_timeout:
+                    raise self._violation(f"member {member} granted no lease")
+            elif waited > holder.ttl:
                 raise self._violation(
                     f"member {member} confirmed no renewal of a lease for its whole TTL"
                     f" of {holder.ttl} s"
