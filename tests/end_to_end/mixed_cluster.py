@@ -1,7 +1,6 @@
 """Runs real members of different releases in one cluster, and compares them."""
 
 import json
-import ssl
 
 from kvdb.client import TLS
 from tests.support.certificates import Authority
@@ -18,8 +17,7 @@ def secure(cluster):
             *("--peer-cert-file", pair.cert, "--peer-key-file", pair.key),
             *("--peer-trusted-ca-file", authority.path, "--peer-client-cert-auth"),
         ]
-        node.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        node.tls.load_verify_locations(authority.path)
+        node.tls = authority.client_context()
     return TLS.from_files(authority.path)
 
 

@@ -8,7 +8,6 @@ import re
 import shutil
 import signal
 import socket
-import ssl
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -79,7 +78,7 @@ class Proxy:
     log: Path
 
     def connect(self) -> http.client.HTTPSConnection:
-        context = ssl.create_default_context(cafile=self.authority.path)
+        context = self.authority.client_context()
         return http.client.HTTPSConnection(
             "127.0.0.1", self.port, timeout=PATIENCE, context=context
         )

@@ -8,7 +8,6 @@ import json
 import os
 import shutil
 import signal
-import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -97,7 +96,7 @@ def test_each_disk_is_emptied_in_turn_under_a_writer(tmp_path):
     cluster = LocalCluster(tmp_path, options)
     cluster.prepare(3, "https")
     for node in cluster.nodes.values():
-        node.tls = ssl.create_default_context(cafile=authority.path)
+        node.tls = authority.client_context()
     login = {"Authorization": "Bearer root.apple"}
     urls = [node.url for node in cluster.nodes.values()]
     settings = {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import ipaddress
 import os
+import ssl
 from pathlib import Path
 
 from attrs import define, field
@@ -95,6 +96,12 @@ class Authority:
     def path(self) -> str:
         """The file of its certificate."""
         return str(self.directory / "ca.pem")
+
+    def client_context(self) -> ssl.SSLContext:
+        """Trust this CA, which is too minimal for Python 3.13's default context."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(self.path)
+        return context
 
     def issue(
         self,
