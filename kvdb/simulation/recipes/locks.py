@@ -17,6 +17,7 @@ from typing import ClassVar
 from twisted.internet.defer import CancelledError
 
 from kvdb.client import Client, ClientError, LeaseLost, Lock
+from kvdb.client.txn import Delete
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.recipes.application import Application
 from kvdb.simulation.recipes.faults import OUTAGE_SECONDS
@@ -92,7 +93,7 @@ class Locks(RecipeWorkload):
                     await app.dawdle(0.0, OUTAGE_SECONDS[1])
                 if app.random.random() < 0.1:
                     holding.is_robbed = True
-                    await client.delete_prefix(lock.key)
+                    await client.txn([], [Delete(lock.key)])
                     await app.until(lambda: not lock.is_held, "a robbed holder's loss")
                     self.count("robbed")
         except (CancelledError, ClientError) as error:

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvdb.client import Client, Registration
+from kvdb.client.txn import Delete
 from kvdb.simulation.cluster import Cluster
 from kvdb.simulation.recipes.application import Application
 from kvdb.simulation.recipes.workload import RecipeWorkload, require
@@ -81,7 +82,7 @@ class Registrations(RecipeWorkload):
             await app.client.put(key, FOREIGN)
             self.count("overwritten")
             await app.dawdle(2.0)
-        await app.client.delete_prefix(key)
+        await app.client.txn([], [Delete(key)])
         self.count("deleted")
 
     async def _await_return(
