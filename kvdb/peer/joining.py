@@ -14,6 +14,8 @@ Rules:
   directory, or as removed;
 * only offers from the cluster of the listed members count, because another cluster may
   still dial an address that it once had;
+* a member that rejoins takes no id from one that has no data, because the two could
+  found an empty cluster beside the real one;
 * the instance id must be durable beforehand: a member that accepts it holds the id to
   that data directory from then on.
 """
@@ -46,6 +48,7 @@ from kvdb.peer.handshake import (
     encode_hello,
     encode_refusal,
 )
+from kvdb.peer.rejoining import RejoinRequest, Ruling, read_verdict, request_frame
 from kvdb.raft.messages import APPLY_THREAD, NO_NODE
 from kvdb.store.membership.peer_urls import read_url
 
@@ -97,6 +100,7 @@ class IdFinder(Service):
     @param instance_id: the random id of this member's data directory.
     @param listed: the peer URLs of members of the cluster to join.  If there is none
         besides `url`, any cluster that dials is joined.
+    @param is_rejoining: whether this member has learned that its cluster has data.
     """
 
     def __init__(
@@ -108,6 +112,8 @@ class IdFinder(Service):
         listen: Listen,
         dial: Dial,
         authenticator: Authenticator = accept_any,
+        *,
+        is_rejoining: bool = False,
     ) -> None:
         self.result: Deferred[MemberIdentity] = Deferred()
         self.waiting_for = (
@@ -124,6 +130,7 @@ class IdFinder(Service):
         self._listen = listen
         self._exchanges = Exchanges(clock, dial)
         self._authenticator = authenticator
+        self._is_rejoining = is_rejoining
         self._offers: dict[tuple[str, ...], Hello] = {}
         self._collecting: IDelayedCall | None = None
         self._reminder: IDelayedCall | None = None
@@ -202,6 +209,8 @@ class IdFinder(Service):
         @raise IdTaken: the offered id belongs to another data directory.
         """
         offers = await self._of_listed_cluster(offers)
+        if self._is_rejoining:
+            offers = await self._of_members_with_data(offers)
         # Without the cluster's id, the handshake fails unless the id is a member's.
         responses = await gatherResults(
             [self._introduce(one.identity.url, one, NO_CLUSTER) for one in offers]
@@ -272,6 +281,23 @@ class IdFinder(Service):
                 " join, add that URL to --cluster"
             )
         return [one for one in offers if one.identity.cluster_id in clusters]
+
+    async def _of_members_with_data(self, offers: Sequence[Hello]) -> Sequence[Hello]:
+        """Return those of `offers` whose members have the data to give a ruling."""
+        own = MemberIdentity(NO_NODE, self._instance_id, NO_CLUSTER, self._url)
+        frame = request_frame(RejoinRequest(identity=own, has_data=False))
+        urls = [one.identity.url for one in offers]
+        verdicts = await gatherResults(
+            [self._exchanges.ask(url, frame, read_verdict) for url in urls]
+        )
+        confirmed = [
+            offer
+            for offer, verdict in zip(offers, verdicts, strict=True)
+            if not isinstance(verdict, str) and verdict.ruling is not Ruling.UNKNOWN
+        ]
+        if offers and not confirmed:
+            self._wait_for(f"waiting for a member with data to connect to {self._url}")
+        return confirmed
 
     def _introduce(self, url: str, offer: Hello, cluster_id: int) -> Deferred[Response]:
         """

@@ -281,6 +281,22 @@ def test_no_data_is_moved_if_a_second_loss_is_noticed_after_the_removal():
     assert not own_copies(damaged.filesystem, DATA)
 
 
+def test_a_successor_takes_no_id_from_an_empty_founder():
+    site = Site()
+    replaced, survivor = site.followers
+
+    def strike(_):
+        survivor.kill()
+        site.wipe(site.leader)
+
+    after_step(site.cluster, "the move of the data", strike)
+    site.wipe(replaced, f"{DATA}/log")
+    site.until(lambda: not survivor.is_up)
+    site.wait(PATIENCE)
+    assert site.leader.node and not replaced.node
+    assert not site.write()
+
+
 def test_an_empty_founder_gives_no_verdict():
     site = Site()
     empty, corrupt = site.followers
