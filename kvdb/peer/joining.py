@@ -4,7 +4,7 @@ How a joining member finds its id, when all it knows is its peer URL.
 Every member dials every other one, and names the member that it expects in its HELLO.
 So the joining member listens at its URL, and takes each HELLO as an offer of an id.  It
 then dials the members that made the offers and introduces itself under that id, which
-they check as in any handshake.  This works with members of every release.
+they check as in any handshake.  Without `--rejoin`, that works with every release.
 
 Rules:
 
@@ -290,13 +290,15 @@ class IdFinder(Service):
         verdicts = await gatherResults(
             [self._exchanges.ask(url, frame, read_verdict) for url in urls]
         )
-        confirmed = [
-            offer
-            for offer, verdict in zip(offers, verdicts, strict=True)
-            if not isinstance(verdict, str) and verdict.ruling is not Ruling.UNKNOWN
-        ]
-        if offers and not confirmed:
-            self._wait_for(f"waiting for a member with data to connect to {self._url}")
+        confirmed, problem = [], None
+        for offer, verdict in zip(offers, verdicts, strict=True):
+            if isinstance(verdict, str) or verdict.ruling is Ruling.UNKNOWN:
+                why = verdict if isinstance(verdict, str) else verdict.text
+                problem = f"{offer.identity.url}: {why or 'it has none'}"
+            else:
+                confirmed.append(offer)
+        if problem and not confirmed:
+            self._wait_for(f"waiting for an id from a member with data ({problem})")
         return confirmed
 
     def _introduce(self, url: str, offer: Hello, cluster_id: int) -> Deferred[Response]:

@@ -94,7 +94,7 @@ class JoinService(Service):
             partial(listen_at_peer_url, self._host, self._settings, self._security),
             self._security.dial(tcp_dial(reactor)),
             self._security.authenticator(url),
-            is_rejoining=identity.is_rejoining,
+            is_rejoining=identity.is_rejoining and self._settings.node.rejoin,
         )
         finder.startService()
         self._finder = finder

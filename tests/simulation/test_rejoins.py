@@ -297,6 +297,22 @@ def test_a_successor_takes_no_id_from_an_empty_founder():
     assert not site.write()
 
 
+@pytest.mark.parametrize("operations", [15, 25, 35])
+def test_a_crash_in_the_move_of_the_data_makes_no_founder(operations):
+    site = Site()
+    cluster, (replaced, survivor) = site.cluster, site.followers
+    crash = partial(
+        cluster.lose_power_in_a_write, operations=operations, random=Random(0)
+    )
+    after_step(cluster, "the addition", crash)
+    site.flip_bit(replaced)
+    site.until(lambda: replaced.boots == 2)
+    survivor.kill()
+    site.wipe(site.leader)
+    site.wait(PATIENCE)
+    assert replaced.is_up and not replaced.node
+
+
 def test_an_empty_founder_gives_no_verdict():
     site = Site()
     empty, corrupt = site.followers

@@ -180,6 +180,12 @@ class RejoinService(Service):
         url = settings.peer_url
         try:
             await self._open_log()
+            # A crash may have come between the move of the data and this mark.
+            is_founder = self.member_urls and not settings.join
+            if is_founder and aside.own_copies(
+                self._host.filesystem, settings.data_dir
+            ):
+                logs.mark_as_rejoining()
             identity = logs.identity
             if identity.node_id == NO_NODE:
                 state = State.REJOINING if identity.is_rejoining else State.EMPTY
