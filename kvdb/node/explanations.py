@@ -23,6 +23,9 @@ from kvdb.wal.filesystem import CannotRead
 log = Logger(namespace="kvdb.node")
 
 REMEDIES: Final[dict[type, str]] = {
+    FileNotFoundError: (
+        "If {log} was moved, put it back.  Otherwise replace this member."
+    ),
     CommittedConflict: (
         "Only one can be right, so a majority of the members has lost durable data: a"
         " data directory was restored from an older copy, or a disk lost what it had"
