@@ -503,7 +503,7 @@ def _secrets(
     found: dict[str, object] = {}
     if name := environment.get(IDENTITY_VARIABLE):
         try:
-            found["identity"] = encoded(Path(name).expanduser().read_bytes())
+            found["identity"] = encoded(Path(os.path.expanduser(name)).read_bytes())
         except OSError as error:
             raise DeployError(
                 f"the file in {IDENTITY_VARIABLE} cannot be read: {error.strerror}"

@@ -7,6 +7,7 @@ import pytest
 
 from kvdb.deploy.apply.agent import Agent
 from kvdb.deploy.apply.restore import _secrets
+from kvdb.deploy.errors import DeployError
 from tests.support.certificates import Authority
 
 
@@ -41,3 +42,8 @@ def test_an_unusable_ca_file_stops_no_restore(tmp_path, monkeypatch, name):
     monkeypatch.setattr(agent, "_environment", lambda: missing)
     monkeypatch.setattr(agent, "_capture", lambda _, used: (0, " ".join(used), ""))
     assert agent.offline("1", [], variables=login)["output"].split() == list(login)
+
+
+def test_a_key_in_an_unknown_home_is_a_plain_error():
+    with pytest.raises(DeployError, match="cannot be read"):
+        _secrets("backup", {"KVDB_BACKUP_IDENTITY_FILE": "~no-such-user/key"}, print)
