@@ -97,9 +97,17 @@ def lock(
 
     async def job(session: Session) -> int:
         identity = os.fsencode(f"{os.uname().nodename}, pid {os.getpid()}")
+        # A candidacy is a lock with a value.
+        named = session.client.elect(raw, identity, ttl=ttl)
         with surviving_user_signals():
-            # A candidacy is a lock with a value.
-            return await run(session, session.client.elect(raw, identity, ttl=ttl))
+            try:
+                return await run(session, named)
+            except ClientError as error:
+                # The value only informs, so a small `--max-value-bytes` must not refuse
+                # the lock.  Without a revision, the command cannot have run.
+                if error.status != 413 or named.revision:
+                    raise
+            return await run(session, session.client.elect(raw, b"", ttl=ttl))
 
     async def run(session: Session, wanted: Lock) -> int:
         status = None

@@ -15,6 +15,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from kvdb.cli.keys.locks import TAKEN_SECONDS
 from kvdb.cli.main import Asked, StandardStreams, perform, read
 from kvdb.http.responses import json_response
+from kvdb.rest.context import RestSettings
 from tests.support.shell import Shell
 
 
@@ -231,6 +232,16 @@ def test_lock_gives_up(shell, seconds):
     for member in cluster.members.values():
         member.stop()
     assert shell.run(*command)[0] == 6
+
+
+def test_lock_does_without_a_value_that_the_cluster_refuses(monkeypatch):
+    small = RestSettings(max_value_bytes=4)
+    monkeypatch.setattr("kvdb.client.testing.RestSettings", lambda: small)
+    shell = Shell()
+    processes = Processes(shell, 7)
+    shell.start = processes.start
+    assert shell.run("lock", "/jobs", "--", "sh")[0] == 7
+    assert (len(processes.started), len(shell.cluster.store.leases.by_id)) == (1, 0)
 
 
 def test_a_short_wait_gets_past_a_hung_member(shell):
