@@ -376,7 +376,8 @@ def _serves(admin: Administrator, host: str) -> bool:
 
 def _source(admin: Administrator, given: str | None) -> str:
     if given:
-        return given if is_git_url(given) else str(Path(given).expanduser().absolute())
+        path = Path(os.path.expanduser(given))
+        return given if is_git_url(given) else str(path.absolute())
     return with_login(admin.record.source, admin.path) or own_source()
 
 

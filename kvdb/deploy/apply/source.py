@@ -15,6 +15,7 @@ from __future__ import annotations
 import hashlib
 import importlib.util
 import json
+import os
 import re
 import shutil
 import sys
@@ -207,7 +208,7 @@ def read_source(source: str, base: Path) -> Source:
     try:
         if is_git_url(source):
             return _fetch(source)
-        path = base / Path(source).expanduser()
+        path = base / os.path.expanduser(source)
         if path.is_dir():
             return _read_checkout(path, source)
         if not path.exists():

@@ -7,7 +7,7 @@ import pytest
 from attrs import evolve
 
 from kvdb.deploy.apply.releases import MAX_KEPT_WHEELS
-from kvdb.deploy.apply.source import with_login
+from kvdb.deploy.apply.source import read_source, with_login
 from kvdb.deploy.errors import DeployError
 from tests.deploy.conftest import HOSTS
 
@@ -70,6 +70,11 @@ def test_new_dependencies_and_extras_are_installed_one_member_at_a_time(site):
     lists = site.path.glob("*/opt/kvdb/releases/*.3/complete")
     assert [one.read_text() for one in lists] == ["age"] * 3
     assert len(list(site.path.glob("*/opt/kvdb/releases/*"))) == 2 * 3
+
+
+def test_a_source_in_an_unknown_home_does_not_exist(tmp_path):
+    with pytest.raises(DeployError, match="does not exist"):
+        read_source("~no-such-user/kvdb", tmp_path)
 
 
 def test_a_named_source_must_exist_and_old_wheels_are_deleted(site):
