@@ -114,14 +114,22 @@ def label_copies(files: Mover, directory: str, date: str) -> None:
 
     @param date: today, as YYYYMMDD.
     """
-    found = own_copies(files, directory)
-    names = sorted({os.path.basename(path) for path in found})
-    for name in filter(_UNLABELLED_COPY.fullmatch, names):
+    found = unlabelled_copies(files, directory)
+    for name in sorted({os.path.basename(path) for path in found}):
         label = _free_label(files, directory, f"old-{date}", may_leave=False)
         for place, _, other in (path.rpartition("/") for path in found):
             if other == name:
                 files.rename(f"{place}/{name}", f"{place}/data.{label}")
                 files.sync_directory(place)
+
+
+def unlabelled_copies(files: Lister, directory: str) -> list[str]:
+    """Return the copies in a data directory that `label_copies` has yet to rename."""
+    return [
+        path
+        for path in own_copies(files, directory)
+        if _UNLABELLED_COPY.fullmatch(os.path.basename(path))
+    ]
 
 
 def own_copies(files: Lister, directory: str) -> list[str]:

@@ -313,6 +313,17 @@ def test_a_crash_in_the_move_of_the_data_makes_no_founder(operations):
     assert replaced.is_up and not replaced.node
 
 
+def test_a_copy_of_a_finished_move_holds_no_founder_back():
+    site = Site()
+    for machine in site.cluster.up():
+        wipe(site.cluster, machine)
+    founder = site.leader
+    founder.filesystem.put_back({f"{DATA}/data.old-20260101-1/log/lock": b""})
+    assert own_copies(founder.filesystem, DATA)
+    site.cluster.start(founder)
+    site.until(lambda: founder.node)
+
+
 def test_an_empty_founder_gives_no_verdict():
     site = Site()
     empty, corrupt = site.followers

@@ -126,7 +126,6 @@ class RejoinService(Service):
             return
         if aside.is_split_by_member(host.filesystem, settings.data_dir):
             aside.set_aside(host.filesystem, settings.data_dir)
-        label_copies(host, settings.data_dir)
         dial = self._security.dial(tcp_dial(host.reactor))
         self._exchanges = Exchanges(host.reactor, dial)
         self.settled = Deferred.fromCoroutine(self._settle(self._exchanges))
@@ -180,12 +179,6 @@ class RejoinService(Service):
         url = settings.peer_url
         try:
             await self._open_log()
-            # A crash may have come between the move of the data and this mark.
-            is_founder = self.member_urls and not settings.join
-            if is_founder and aside.own_copies(
-                self._host.filesystem, settings.data_dir
-            ):
-                logs.mark_as_rejoining()
             identity = logs.identity
             if identity.node_id == NO_NODE:
                 state = State.REJOINING if identity.is_rejoining else State.EMPTY
@@ -205,14 +198,23 @@ class RejoinService(Service):
         return directory.examine_open(url, stores.data)
 
     async def _open_log(self) -> None:
-        """Open the log, and wait for a person while kept copies leave it no space."""
+        """
+        Open the log, and finish any move of the data.  Wait for a person while kept
+        copies leave the log no space.
+        """
+        filesystem, data_dir = self._host.filesystem, self._settings.data_dir
+        # Until the new log is marked, only a copy's provisional name shows that the
+        # cluster exists.  So the copy is renamed last.
+        is_replaced = bool(aside.unlabelled_copies(filesystem, data_dir))
         while True:
             try:
-                return self._log_service.open(decides_later=True)
+                self._log_service.open(decides_later=True)
+                if is_replaced:
+                    self._log_service.mark_as_rejoining()
+                return label_copies(self._host, data_dir)
             except DiskFull as error:
-                copies = aside.own_copies(
-                    self._host.filesystem, self._settings.data_dir
-                )
+                label_copies(self._host, data_dir)  # a person needs the lasting names
+                copies = aside.own_copies(filesystem, data_dir)
                 if not copies:
                     raise
                 self._say_waiting(
@@ -355,14 +357,13 @@ class RejoinService(Service):
         if not request.has_data:
             for copy in copies:
                 filesystem.remove_tree(copy)
-        else:
-            label_copies(self._host, data_dir)
-            copies = aside.own_copies(filesystem, data_dir)
+        await self._open_log()
+        self._log_service.mark_as_rejoining()
+        copies = aside.own_copies(filesystem, data_dir)
+        if kept := [one for one in copies if one not in earlier]:
             log.warn(
                 "this member was replaced, and joins anew.  Its old data stays in"
                 " {copies} until {when}",
-                copies=" and ".join(one for one in copies if one not in earlier),
+                copies=" and ".join(kept),
                 when="a person deletes it",  # the fields of log events are public
             )
-        await self._open_log()
-        self._log_service.mark_as_rejoining()
