@@ -107,20 +107,24 @@ def set_aside(files: Mover, directory: str) -> list[str]:
     return _move(files, directory, _REJOIN, entries, may_leave=False)
 
 
-def label_copies(files: Mover, directory: str, date: str) -> None:
+def label_copies(files: Mover, directory: str, date: str) -> dict[str, str]:
     """
     Give their lasting names to the copies that `set_aside` has made, also in release
     0.6.0 or before a crash.
 
     @param date: today, as YYYYMMDD.
+    @return: the new path of each copy, by its former path.
     """
-    found = unlabelled_copies(files, directory)
+    found, renamed = unlabelled_copies(files, directory), {}
     for name in sorted({os.path.basename(path) for path in found}):
         label = _free_label(files, directory, f"old-{date}", may_leave=False)
         for place, _, other in (path.rpartition("/") for path in found):
             if other == name:
-                files.rename(f"{place}/{name}", f"{place}/data.{label}")
+                old, new = f"{place}/{name}", f"{place}/data.{label}"
+                files.rename(old, new)
                 files.sync_directory(place)
+                renamed[old] = new
+    return renamed
 
 
 def unlabelled_copies(files: Lister, directory: str) -> list[str]:
@@ -165,6 +169,9 @@ def retire(directory: Path, date: str) -> list[str]:
     others = _other_entries(directory)
     entries = ({"": others} if others else {}) | _part_entries(files, path)
     copies += _move(files, path, f"old-{date}", entries, not directory.is_mount())
+    # A provisional name would make the next member wait for the former cluster.
+    renamed = label_copies(files, path, date)
+    copies = [renamed.get(one, one) for one in copies]
     for copy in map(Path, copies):
         # A copy in a store stays root's, or releases up to 0.5.0 would delete it.
         if copy.parent != directory / "store":

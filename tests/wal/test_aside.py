@@ -3,6 +3,7 @@
 import itertools
 from random import Random
 
+import pytest
 from twisted.internet.task import Clock
 
 from kvdb.offline.checks.check_log import _OTHER_FILES
@@ -66,3 +67,16 @@ def test_a_move_is_finished_after_a_crash_at_any_step():
         aside.label_copies(disk, "/data", "20260101")
         disk.crash()
         assert aside.own_copies(disk, "/data") == ["/data/data.old-20260101-1"]
+
+
+@pytest.mark.parametrize("is_split", [False, True])
+def test_a_retired_directory_does_not_look_like_a_replaced_members(tmp_path, is_split):
+    """A founder that finds a copy's provisional name waits for the old cluster."""
+    (tmp_path / "data.rejoin-1/log").mkdir(parents=True)
+    (tmp_path / "data.rejoin-1/log/spare").write_text("kept")
+    if is_split:
+        (tmp_path / ".moving-rejoin-1").touch()
+    copy = tmp_path / "data.old-20260101-1"
+    assert aside.retire(tmp_path, "20260101") == ([str(copy)] if is_split else [])
+    assert list(tmp_path.iterdir()) == [copy]
+    assert (copy / "log/spare").read_text() == "kept"
