@@ -12,12 +12,15 @@ certificate can be replaced while the client runs.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
+from kvdb.client.network.exchange import raise_if_from_handler
 from kvdb.client.network.trust import Reloader, is_regular_file, read_pem
 from kvdb.common.late_imports import late_imports
 from kvdb.common.saved_text import typed_path
@@ -28,6 +31,11 @@ if TYPE_CHECKING:
     from kvdb.client.network.twisted_tls import Policy
 
 C = TypeVar("C")
+
+MAX_REPLACEMENT_SECONDS: Final = 3
+"""How long a new client waits for TLS files that seem to be partly replaced."""
+
+_REREAD_SECONDS: Final = 0.05
 
 
 def _pem(given: bytes | str | None) -> bytes | None:
@@ -61,18 +69,28 @@ class TLS:
         Read the settings from PEM files.  A client reads the files again whenever it
         opens a connection, and keeps the last valid settings while they are invalid.
 
+        A certificate and its key are replaced one after the other.  So if the files are
+        invalid and one has just changed, this call blocks for up to three seconds.
+
         @param key: the file of the private key; by default, `cert`.
         @raise ValueError: a file cannot be read, is too long, or is invalid.
         """
         own = read_pem(cert)  # only once: it may be a pipe
         made = cls(cacert=read_pem(cacert), cert=own, key=read_pem(key) if key else own)
-        try:
-            made.contexts()
-        except ValueError as error:
-            files = ", ".join(str(name) for name in (cacert, cert, key) if name)
-            raise ValueError(f"{error} ({files})") from None
-        paths = {"cacert": cacert, "cert": cert, "key": key or cert}
-        object.__setattr__(made, "_files", _rereadable(paths))
+        files = _rereadable({"cacert": cacert, "cert": cert, "key": key or cert})
+        pauses = _pauses_for_replacement(files.values())
+        while True:
+            try:
+                made.contexts()
+                break
+            except ValueError as error:
+                if (pause := next(pauses, None)) is None:
+                    names = ", ".join(str(name) for name in (cacert, cert, key) if name)
+                    raise ValueError(f"{error} ({names})") from None
+            time.sleep(pause)
+            with suppress(ValueError):  # some tools delete a file before they write it
+                made = evolve(made, **{name: read_pem(files[name]) for name in files})
+        object.__setattr__(made, "_files", files)
         return made
 
     def policy(self) -> Policy:
@@ -115,6 +133,24 @@ def _rereadable(paths: Mapping[str, str | os.PathLike[str] | None]) -> dict[str,
         if path is not None
     }
     return {name: path for name, path in named.items() if is_regular_file(path)}
+
+
+def _pauses_for_replacement(files: Collection[Path]) -> Iterator[float]:
+    """Yield the seconds to wait before each further read of invalid `files`."""
+    yield 0  # a link may have been turned to other files, however old, between reads
+    for _ in range(round(MAX_REPLACEMENT_SECONDS / _REREAD_SECONDS)):
+        if not any(map(_has_just_changed, files)):
+            return
+        yield _REREAD_SECONDS
+
+
+def _has_just_changed(path: Path) -> bool:
+    try:
+        changed = path.stat().st_ctime  # "scp -p" keeps the time of modification
+    except OSError as error:
+        raise_if_from_handler(error)
+        return True
+    return time.time() - changed < MAX_REPLACEMENT_SECONDS
 
 
 keep_former_names(__name__)
