@@ -21,7 +21,7 @@ RELEASES = {
     "67e655b": 8,
     "3a01262": 9,
     "2baf464": 10,
-    "cd4384f": 10,
+    "ab279a3": 10,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
