@@ -57,10 +57,23 @@ def time(tmp_path, monkeypatch):
 )
 def test_the_client_waits_for_the_rest(time, writes):
     time.writes += writes
-    os.utime("key", (0, 0))  # as after "scp -p"
+    for name in ("ca", "cert", "key"):
+        os.utime(name, (0, 0))  # as after "scp -p"
     made = TLS.from_files("ca", "cert", "key")
     assert made == TLS(cacert=OLD.cert, cert=NEW.cert, key=NEW.key)
     assert time.slept < 1
+
+
+def test_one_changed_file_is_enough_to_wait(time, monkeypatch):
+    # No system call can make the other files' time of change older.
+    monkeypatch.setattr(tls, "_has_just_changed", lambda path: path.name == "key")
+    time.writes.append(("cert", NEW.cert))
+    assert TLS.from_files("ca", "cert", "key").cert == NEW.cert
+
+
+def test_a_deletion_counts_as_a_change(time):
+    time.writes += [("cert", None), ("cert", NEW.cert + NEW.key)]
+    assert TLS.from_files(cert="cert").key == NEW.cert + NEW.key
 
 
 def test_a_pipe_is_not_read_again(time):
