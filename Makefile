@@ -190,7 +190,7 @@ screenshots: $(ALL)  ## Update the dashboard's screenshots in docs/images (requi
 bench: $(ALL)  ## Benchmark kvdb against etcd: make bench BENCH="--quick".
 	@$(BIN)/python -m benchmarks $(BENCH)
 
-release: $(ALL)  ## Build and check the distributions in dist/, with a short simulation and chaos.
+release: $(ALL)  ## Build and check the distributions in dist/, with a short simulation, chaos and floods.
 	@rm -rf dist
 	@$(INSTALL) -e '.[release]'
 	@$(BIN)/python scripts/build_release.py dist
@@ -199,6 +199,8 @@ release: $(ALL)  ## Build and check the distributions in dist/, with a short sim
 		tests/end_to_end/test_mixed_versions.py tests/releases/test_*.py tests/releases/from_git.py
 	@$(MAKE) --no-print-directory sim SEEDS=100
 	@$(MAKE) --no-print-directory chaos MINUTES=5
+	@$(BIN)/python -m benchmarks.flood puts-grpc-direct-syncs gets-grpc-direct-fast \
+		ranges-http-nginx-fast
 
 format: $(ALL)  ## Format the code.
 	@$(BIN)/ruff format .

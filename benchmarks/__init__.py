@@ -24,7 +24,8 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 `scale`                the suite scale
 `cliffs`               the suite cliffs
 `recipes`              the suite recipes
-`flood`                the suite flood
+`flood`                the suite flood, and the flood check
+`proxies`              nginx and HAProxy, as the guide configures them
 `slow`                 the suite slow
 `goals`                the goals, and whether a run meets them
 `report`               tables, JSON, Markdown

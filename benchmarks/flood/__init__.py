@@ -1,6 +1,9 @@
 """
-The suite flood: what more writes than a cluster can take do to it and to other clients.
+What more requests than a cluster can take do to it and to other clients.
 
-`figures` has the result of a flood, and `suite` runs the floods.  The clients are in
-`goload/flood.go`.
+`python -m benchmarks.flood` is a check that can fail.  `cells` has its cells and its
+verdict, and `check` measures a cell with the client in `goload/flood_check.go`.
+
+The suite flood measures the published figures of floods of puts.  `figures` has the
+result of one, and `suite` runs them with the clients in `goload/flood.go`.
 """

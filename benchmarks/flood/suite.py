@@ -21,7 +21,7 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import product
 from typing import Final
 
@@ -94,21 +94,21 @@ def _measure(run: Run, kind: type[HttpCluster], factor: float) -> FloodFigures:
     settings = run.settings
     member_cpu, *client_cpus = sorted(os.sched_getaffinity(0))
     with contextlib.ExitStack() as stack:
-        with _pinned([member_cpu]):
+        with pinned([member_cpu]):
             cluster = stack.enter_context(run.cluster(kind))
-        stack.enter_context(_pinned(client_cpus))
+        stack.enter_context(pinned(client_cpus))
         options = ["-bystanders", str(BYSTANDERS)]
-        bystanders = stack.enter_context(_client(run, cluster, "bystanders", options))
+        bystanders = stack.enter_context(go_client(cluster, "bystanders", options))
         assert bystanders.running.stdout is not None, "a client without a pipe"
         if not bystanders.running.stdout.readline():
-            _output(bystanders)  # raises, with the last line of its log
+            output_of(bystanders)  # raises, with the last line of its log
         options = _flood_options(run, cluster, factor)
-        load = stack.enter_context(_client(run, cluster, "flood", options))
+        load = stack.enter_context(go_client(cluster, "flood", options))
         seconds = (1 + RECOVERY_MULTIPLE) * settings.flood_seconds + MARGIN_SECONDS
         percent = settings.flood_etcd_percent if kind is EtcdGrpc else 100
-        _supervise(cluster, load, seconds, percent / 100)
-        report = json.loads(_output(load))
-        return FloodFigures(**report, sessions_ended=int(_output(bystanders)))
+        supervise(cluster, load, seconds, percent / 100)
+        report = json.loads(output_of(load))
+        return FloodFigures(**report, sessions_ended=int(output_of(bystanders)))
 
 
 def _flood_options(run: Run, cluster: HttpCluster, factor: float) -> list[str]:
@@ -121,7 +121,7 @@ def _flood_options(run: Run, cluster: HttpCluster, factor: float) -> list[str]:
 
 
 @contextlib.contextmanager
-def _pinned(cpus: list[int]) -> Iterator[None]:
+def pinned(cpus: list[int]) -> Iterator[None]:
     """Confine this thread to `cpus`.  Processes that it starts stay confined."""
     before = os.sched_getaffinity(0)
     os.sched_setaffinity(0, cpus)
@@ -132,12 +132,12 @@ def _pinned(cpus: list[int]) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _client(
-    run: Run, cluster: HttpCluster, name: str, options: list[str]
+def go_client(
+    cluster: HttpCluster, name: str, options: list[str], addresses: Sequence[str] = ()
 ) -> Iterator[Process]:
-    """Start the Go client with the addresses of all members, and kill it at the end."""
-    addresses = ",".join(member.address for member in cluster.members)
-    command = [run.goload.program(), "-address", addresses, *options]
+    """Start the Go client for `addresses` or all members, and kill it at the end."""
+    addresses = addresses or [member.address for member in cluster.members]
+    command = [cluster.goload.program(), "-address", ",".join(addresses), *options]
     log = cluster.directory / f"{name}.log"
     client = Process(f"the {name} client", command, cluster.directory, log, talks=True)
     client.start()
@@ -147,7 +147,7 @@ def _client(
         client.kill()
 
 
-def _supervise(
+def supervise(
     cluster: HttpCluster, load: Process, seconds: float, running_share: float
 ) -> None:
     """
@@ -173,7 +173,7 @@ def _supervise(
             member.require_alive()
 
 
-def _output(client: Process) -> bytes:
+def output_of(client: Process) -> bytes:
     """
     Close a client's standard input, and return the rest of its output.
 

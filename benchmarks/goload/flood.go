@@ -234,6 +234,9 @@ func (l *openLoop) awaitRecovery(floodSeconds int, report *floodReport) {
 }
 
 func runFlood(s *settings) (err error) {
+	if s.floodLoad != "" {
+		return runFloodCell(s)
+	}
 	duration := time.Duration(s.seconds) * time.Second
 	if duration <= floodOnset {
 		return fmt.Errorf("a flood must last longer than %v", floodOnset)
@@ -271,6 +274,27 @@ func runFlood(s *settings) (err error) {
 	return json.NewEncoder(os.Stdout).Encode(report)
 }
 
+// Opens a session of ttl seconds with one key, and adds one to ended if the session ends.
+func holdSession(client *clientv3.Client, name string, ttl int, ended *atomic.Int64) error {
+	ending, cancel := context.WithTimeout(context.Background(), answerTime)
+	defer cancel()
+	lease, err := client.Grant(ending, int64(ttl))
+	if err != nil {
+		return err
+	}
+	session, err := concurrency.NewSession(client, concurrency.WithLease(lease.ID))
+	if err != nil {
+		return err
+	}
+	go func() {
+		<-session.Done()
+		fmt.Fprintln(os.Stderr, "session", name, "has ended at", time.Now().Format(time.RFC3339))
+		ended.Add(1)
+	}()
+	_, err = client.Put(ending, prefix+"bystanders/"+name, "", clientv3.WithLease(lease.ID))
+	return err
+}
+
 // Holds sessions, each with its own client and a key, and prints a line when all exist.  At the
 // end of its standard input, it prints how many of them have ended.
 func runBystanders(s *settings) error {
@@ -279,26 +303,15 @@ func runBystanders(s *settings) error {
 	if err != nil {
 		return err
 	}
-	ending, cancel := context.WithTimeout(context.Background(), answerTime)
-	defer cancel()
 	var ended atomic.Int64
 	for number, client := range clients {
-		lease, err := client.Grant(ending, int64(shortestTTL+number%(longestTTL-shortestTTL+1)))
-		if err != nil {
+		ttl := s.ttl
+		if ttl == 0 {
+			ttl = shortestTTL + number%(longestTTL-shortestTTL+1)
+		}
+		if err = holdSession(client, fmt.Sprint(number), ttl, &ended); err != nil {
 			return err
 		}
-		session, err := concurrency.NewSession(client, concurrency.WithLease(lease.ID))
-		if err != nil {
-			return err
-		}
-		key := fmt.Sprintf("/bystanders/%d", number)
-		if _, err = client.Put(ending, key, "", clientv3.WithLease(lease.ID)); err != nil {
-			return err
-		}
-		go func() {
-			<-session.Done()
-			ended.Add(1)
-		}()
 	}
 	fmt.Println("ready")
 	if _, err = io.Copy(io.Discard, os.Stdin); err != nil {

@@ -28,6 +28,8 @@ type httpCaller struct {
 	headers string
 	values  *values
 	buffer  []byte
+	// The body of the last response whose status was an error.
+	errorBody []byte
 }
 
 type httpConnection struct {
@@ -131,7 +133,12 @@ func (c *httpCaller) exchange(
 	if err != nil {
 		return nil, fmt.Errorf("errors reading")
 	}
-	if _, err = io.Copy(io.Discard, answer.Body); err != nil {
+	if answer.StatusCode >= 400 {
+		c.errorBody, err = io.ReadAll(answer.Body)
+	} else {
+		_, err = io.Copy(io.Discard, answer.Body)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("errors reading")
 	}
 	return answer, nil

@@ -5,7 +5,7 @@
 // It supports kvdb's HTTP API.  Built with the tag etcd, it also supports gRPC, with one
 // instance of etcd's client per connection; callers can share connections then, and there
 // are more kinds of requests.  That build also runs the pieces of work in piece.go, and
-// the open loop in flood.go.
+// the open loops in flood.go and flood_check.go.
 package main
 
 import (
@@ -40,10 +40,10 @@ type settings struct {
 	caFile, user, password, userAgent       string
 	connections, callers, seconds, watchers int
 	valueBytes, keys, span, starts          int
-	piece, pids                             string
+	piece, pids, floodLoad                  string
 	divisor                                 int
 	floodFactor                             float64
-	capacitySeconds, bystanders             int
+	capacitySeconds, bystanders, ttl        int
 	probes                                  bool
 	seed                                    int64
 }
@@ -223,7 +223,7 @@ func run(s *settings) error {
 
 func main() {
 	s := &settings{}
-	flag.StringVar(&s.transport, "transport", "http", "http or grpc")
+	flag.StringVar(&s.transport, "transport", "http", "http or grpc; with -flood-load also gateway, for etcd's JSON")
 	flag.StringVar(&s.address, "address", "", "host:port, or several with commas to ask in turn")
 	flag.StringVar(&s.caFile, "ca-file", "", "use TLS, and trust the CA in this file")
 	flag.StringVar(&s.user, "user", "", "over gRPC or kvdb's HTTP API: send this user's token")
@@ -249,6 +249,8 @@ func main() {
 	flag.Float64Var(&s.floodFactor, "flood", 0, "offer this multiple of the capacity in puts, for -seconds")
 	flag.IntVar(&s.capacitySeconds, "capacity-seconds", 5, "with -flood: of the closed loop before it")
 	flag.IntVar(&s.bystanders, "bystanders", 0, "hold this many sessions until standard input ends")
+	flag.StringVar(&s.floodLoad, "flood-load", "", "with -flood: run a cell of the flood check with this load")
+	flag.IntVar(&s.ttl, "ttl", 0, "of the bystanders' sessions, in seconds; 0 for 5 to 10")
 	flag.Parse()
 	if s.callers == 0 {
 		s.callers = s.connections

@@ -1,0 +1,125 @@
+"""
+Check that no load costs another client its lease.  Exit with status 1 if a cell fails.
+"""
+
+from __future__ import annotations
+
+import argparse
+import math
+import os
+import resource
+import shutil
+import signal
+import sys
+import tempfile
+from pathlib import Path
+from typing import Final
+
+from benchmarks.flood.cells import CELLS, HEADER, Cell, invalid_row, select
+from benchmarks.flood.check import TTL_SECONDS, measure
+from benchmarks.goload import Goload
+from benchmarks.process import Failed
+from benchmarks.systems.base import HttpCluster, fresh_directory
+from benchmarks.systems.etcd import EtcdGrpc
+from benchmarks.systems.kvdb import Kvdb, baseline_of
+
+MIN_OPEN_FILES: Final = 16_384
+"""File descriptors that a proxy needs for both sides of the load's connections."""
+
+
+def parse(arguments: list[str] | None) -> argparse.Namespace:
+    """Read the command line; exit with status 2 if it is invalid."""
+    parser = argparse.ArgumentParser("python -m benchmarks.flood", description=__doc__)
+    add = parser.add_argument
+    add("cells", nargs="*", help="names, or parts such as http-nginx; by default all")
+    add("--list", action="store_true", help="only print the names of the cells")
+    add_system = parser.add_mutually_exclusive_group().add_argument
+    add_system(
+        "--installation", type=Path, help="check kvdb in this virtual environment"
+    )
+    add_system("--etcd", action="store_true", help="check the etcd on PATH")
+    add("--etcd-percent", type=int, default=60, help="of the time for which etcd runs")
+    add("--factor", type=float, default=2, help="the flood's multiple of the capacity")
+    add("--seconds", type=int, default=15, help="the duration of the flood")
+    add("--logs", type=Path, default="build/flood", help="for the logs of failed cells")
+    options = parser.parse_args(arguments)
+    if options.seconds <= TTL_SECONDS:
+        parser.error(f"--seconds must exceed the bystanders' TTL of {TTL_SECONDS} s")
+    if not 0 < options.factor < math.inf:
+        parser.error("--factor must be a positive number")
+    if not 0 < options.etcd_percent <= 100:
+        parser.error("--etcd-percent must be from 1 to 100")
+    try:
+        options.cells = [
+            cell for name in options.cells for cell in select(name)
+        ] or CELLS
+    except ValueError as error:
+        parser.error(str(error))
+    return options
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run the chosen cells, and return the exit status."""
+    options = parse(arguments)
+    if options.list:
+        _say("\n".join(cell.name for cell in options.cells))
+        return 0
+    kind: type[HttpCluster] = EtcdGrpc if options.etcd else Kvdb
+    if options.installation:
+        kind = baseline_of(Kvdb, options.installation)
+    with tempfile.TemporaryDirectory(prefix="kvdb-flood-") as name:
+        directory = Path(name)
+        goload = Goload(directory)
+        if problem := _prepare_machine(kind, goload):
+            sys.stderr.write(f"error: {problem}\n")
+            return 2
+        _say("\n\n".join([*kind(directory, goload).notes(), HEADER]))
+        failures = sum(
+            not _check(cell, kind(fresh_directory(directory, "cell"), goload), options)
+            for cell in options.cells
+        )
+    if failures:
+        _say(f"\n{failures} of {len(options.cells)} failed; logs are in {options.logs}")
+    return 1 if failures else 0
+
+
+def _prepare_machine(kind: type[HttpCluster], goload: Goload) -> str | None:
+    """Raise the limit of open files and build the client; return any obstacle."""
+    if len(os.sched_getaffinity(0)) < 2:
+        return "the members and the load need a CPU each"
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if most < MIN_OPEN_FILES:
+        return f"raise `ulimit -Hn` to {MIN_OPEN_FILES}"
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    return kind.server_absence() or goload.grpc_problem
+
+
+def _check(cell: Cell, cluster: HttpCluster, options: argparse.Namespace) -> bool:
+    """Print a cell's row, keep its logs if it fails, and return whether it passed."""
+    share = options.etcd_percent / 100 if options.etcd else 1
+    try:
+        outcome = measure(cell, cluster, options.factor, options.seconds, share)
+    except Failed as error:
+        row, has_passed = invalid_row(cell, str(error)), False
+    else:
+        row, has_passed = outcome.row(cell), not outcome.problems()
+    _say(row)
+    if not has_passed:
+        logs = options.logs / cluster.name / cell.name
+        logs.mkdir(parents=True, exist_ok=True)
+        for log in cluster.directory.glob("*.log"):
+            shutil.copy(log, logs)
+    shutil.rmtree(cluster.directory)
+    return has_passed
+
+
+def _say(text: str) -> None:
+    print(text, flush=True)  # noqa: T201
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -1,0 +1,103 @@
+"""The flood check: its cells, its verdict and its exit status."""
+
+from __future__ import annotations
+
+from itertools import combinations, product
+
+import pytest
+from attrs import astuple, evolve
+
+from benchmarks import proxies
+from benchmarks.flood import __main__ as command
+from benchmarks.flood.cells import CELLS, DIMENSIONS, HEADER, Outcome, Phase, select
+from benchmarks.flood.check import BEHIND_TEXT
+from benchmarks.process import Failed
+from tests.support import ROOT
+
+HALF = Phase(seconds=5, due=250, sent=250, succeeded=250, failed=0, first_error="")
+FLOOD = Phase(
+    seconds=15, due=3000, sent=3000, succeeded=1400, failed=900, first_error="503"
+)
+PASSED = Outcome(
+    capacity=100,
+    half=HALF,
+    flood=FLOOD,
+    client_cpus=0.5,
+    recovery_seconds=10,
+    recovery_error="slow",
+    own_session_lost=True,
+    sessions_lost=0,
+    lock_errors=[],
+    behind=0,
+    proxy_downs=0,
+)
+
+
+def test_the_cells_cover_every_pair_of_values():
+    rows = [astuple(cell) for cell in CELLS]
+    for first, second in combinations(range(len(DIMENSIONS)), 2):
+        covered = {(row[first], row[second]) for row in rows}
+        assert covered == set(product(DIMENSIONS[first], DIMENSIONS[second]))
+
+
+def test_cells_are_selected_by_a_name_or_its_parts():
+    assert [cell.load for cell in select("gets")] == 3 * ["gets"]
+    [other] = select("puts-http-direct-fast")
+    assert other not in CELLS
+
+
+@pytest.mark.parametrize("argument", ["get", "--seconds=10", "--factor=0"])
+def test_a_check_that_would_show_nothing_is_refused(argument):
+    with pytest.raises(SystemExit, match="2"):
+        command.parse([argument])
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        ({"half": evolve(HALF, failed=1, first_error="too\nbusy")}, "half (too busy)"),
+        ({"half": evolve(HALF, sent=249)}, "bound"),
+        ({"sessions_lost": 1}, "sessions lost"),
+        ({"lock_errors": ["expired"]}, "locks lost (expired)"),
+        ({"behind": 1}, "behind"),
+        ({"proxy_downs": 1}, "proxy"),
+        ({"recovery_seconds": 11}, "not normal"),
+        ({"recovery_seconds": None}, "not normal"),
+        ({"flood": evolve(FLOOD, succeeded=2900, failed=0)}, "no overload"),
+    ],
+)
+def test_each_criterion_fails_a_cell(change, text):
+    [problem] = evolve(PASSED, **change).problems()
+    assert text in problem
+
+
+@pytest.mark.parametrize(
+    ("outcome", "status"), [(PASSED, 0), (evolve(PASSED, behind=1), 1), (None, 1)]
+)
+def test_a_failed_cell_sets_the_status_and_keeps_its_logs(
+    outcome, status, monkeypatch, tmp_path, capsys
+):
+    def measure(cell, cluster, *_):
+        (cluster.directory / "1.log").touch()
+        if outcome is None:
+            raise Failed("a member has ended")
+        return outcome
+
+    monkeypatch.setattr(command, "measure", measure)
+    monkeypatch.setattr(command, "_prepare_machine", lambda *_: None)
+    assert command.main([CELLS[0].name, "--logs", str(tmp_path)]) == status
+    assert (tmp_path / "kvdb" / CELLS[0].name / "1.log").exists() == bool(status)
+    row = capsys.readouterr().out.splitlines()[2]
+    assert ("FAILED" in row) == bool(status)
+    assert row.count("|") == HEADER.splitlines()[0].count("|")
+
+
+def test_members_still_log_the_text_that_counts_as_behind():
+    assert BEHIND_TEXT in (ROOT / "kvdb/node/health/health_monitor.py").read_text()
+
+
+@pytest.mark.parametrize("kind", ["nginx", "haproxy"])
+def test_all_addresses_and_files_of_the_guide_are_replaced(kind):
+    text = proxies.configuration(kind, [1, 2, 3], 4, "pair", "ca")
+    assert all(f"127.0.0.1:{port}" in text for port in (1, 2, 3, 4))
+    assert "/etc/" not in text
