@@ -2,9 +2,10 @@
 How quickly a port for clients accepts connections.
 
 A client of HTTP/1.1 opens a connection for each request that finds none idle, and
-closes it at a timeout.  That costs a member more than the write does.  So an overloaded
-member prefers the connections that it has, and the others wait in the kernel, where
-they cost nothing.
+closes it at a timeout.  That costs a member more than the write does.  So while writes
+wait and their clients give up, a member prefers the connections that it has, and the
+others wait in the kernel, where they cost nothing.  Patient clients keep their
+connections, so slowing them down would only shut out renewals and health checks.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ and may be closed in a later turn, so this bounds those turns too.  Twisted woul
 the number while clients keep coming, until each step of Raft waits for a second."""
 
 OVERLOADED_ACCEPTS_PER_TURN: Final = 2
-"""The most connections accepted in a turn while writes or handshakes wait."""
+"""The most connections accepted in a turn while handshakes wait, or while clients give
+up on waiting writes."""
 
 DISCARDS_PER_TURN: Final = 128
 """The most connections that an overloaded port closes unread in a turn, because their

@@ -60,6 +60,7 @@ from kvdb.node.writes.proposals import Proposals
 from kvdb.node.writes.write_admission import WriteAdmission
 from kvdb.node.writes.write_gate import WriteGate
 from kvdb.node.writes.write_kinds import is_release
+from kvdb.node.writes.write_window import WriteWindow
 from kvdb.raft.config import PeerNotFound, ProposalDropped
 from kvdb.raft.messages import (
     APPEND_THREAD,
@@ -199,6 +200,7 @@ class Pump:
             max_queued_bytes=self.settings.max_queued_bytes,
             spare_bytes=self._spare_log_bytes,
             is_release=partial(is_release, self.store),
+            write_window=WriteWindow(lambda: self.writer.sync_seconds),
         )
         self.forwarded = ForwardedProposals(timeout)
         self.reads = Reads(self.session, timeout)

@@ -485,7 +485,7 @@ class HTTPService(Service):
 
         def is_overloaded() -> bool:
             is_behind = isinstance(secured, Server) and secured.is_behind
-            return is_behind or node.proposals.may_refuse
+            return is_behind or node.proposals.are_callers_leaving()
 
         for port in clients.ports:
             if isinstance(port, BoundedAccepts):  # not in a simulation

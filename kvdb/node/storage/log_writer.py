@@ -144,6 +144,7 @@ class LogWriter:
         time.
     @ivar full: the error with which the disk refused the oldest queued write, or None.
     @ivar durations: the durations of syncs.
+    @ivar sync_seconds: how long the newest durable write has waited for its sync.
     """
 
     log: WritableLog
@@ -157,6 +158,7 @@ class LogWriter:
     takes_from_reserve: Callable[[Sequence[Entry]], bool] = field(kw_only=True)
     full: DiskFull | None = None
     durations: Histogram = field(factory=Histogram)
+    sync_seconds: float = field(init=False, default=0.0)
     _hard_state: HardState = field(init=False)
     _jobs: deque[_Job] = field(factory=deque)
     _syncing: deque[_Job] = field(factory=deque)
@@ -374,6 +376,7 @@ class LogWriter:
 
     def _synced(self, _: None, job: _Job) -> None:
         self._record_sync_duration(job.began)
+        self.sync_seconds = self.clock.seconds() - job.began
         # Earlier jobs are durable too, even if their own syncs report later.
         while job in self._syncing:
             self.deliver(self._syncing.popleft().responses)

@@ -59,7 +59,7 @@ from attrs import define, field
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.database import Completion, DatabaseError, OutcomeUnknown, Unavailable
-from kvdb.node.writes.backlog import Backlog
+from kvdb.node.writes.backlog import OVERLOAD_SECONDS, Backlog
 from kvdb.node.writes.write_window import COMMAND_WORK, WriteWindow
 from kvdb.raft.config import ProposalDropped
 from kvdb.raft.messages import Entry, EntryType
@@ -236,6 +236,7 @@ class Proposals:
     _client_work: int = 0  # in `_clients`
     _held_back: int = 0  # the writes up to this sequence number have had to wait
     _left: list[_Proposal] = field(factory=list)  # their callers, before any wait
+    _left_at: float = -math.inf  # when the caller of a write last left
     _timed_out_marks: OrderedDict[int, int] = field(factory=OrderedDict)  # by sequence
     _backlog: Backlog = field(init=False)
 
@@ -382,6 +383,8 @@ class Proposals:
         Note that the caller of a client's write has left.  The write is shed if it has
         to wait, or has had to.
         """
+        if sequence in self._queue:
+            self._left_at = self.clock.seconds()
         one = self._clients.get(sequence)
         if one is None or one.has_left:
             return
@@ -390,6 +393,11 @@ class Proposals:
             self._shed([one])
         else:
             self._left.append(one)
+
+    def are_callers_leaving(self) -> bool:
+        """Whether writes have to wait, and the caller of one has just given up."""
+        is_recent = self.clock.seconds() - self._left_at < OVERLOAD_SECONDS
+        return self.may_refuse and is_recent
 
     def hold_back(self) -> None:
         """Note that the queued writes cannot be proposed now, and so have to wait."""
@@ -442,7 +450,8 @@ class Proposals:
         window = self._window if elsewhere else 0
         now, write_window = self.clock.seconds(), self.write_window
         releases = self._queues[RELEASE]
-        free = write_window.free(now) if self._clients or releases else 0
+        first = next(iter((self._clients or releases).values()), None)
+        free = 0 if first is None else write_window.free(now, first.seconds)
         while self.queued_bytes:
             room = MAX_PASSED_BYTES - self.passed_bytes if elsewhere else math.inf
             taken, late = self._next_batch(now, room, free)

@@ -5,19 +5,23 @@ Whatever is in the log must be applied, and nothing can overtake it.  So a membe
 only a short time of work there, and its other writes wait where they can still be
 dropped, refused or overtaken (`kvdb.node.writes.proposals`).
 
-One batch at a time is timed from its proposal until it is applied::
+One batch at a time is timed from its proposal until it is applied, and the window is
+scaled so that this latency meets a target::
 
-    latency = base latency + work in flight / rate
-    window  = rate * (base latency + QUEUE_SECONDS)
+    window = work in flight * target / latency
+    target = max(tolerated latency, BASE_LATENCIES * base latency + QUEUE_SECONDS)
 
-The base latency is that of a nearly idle cluster, which disks and links determine.  A
-full window thus makes a write take twice the base latency, plus `QUEUE_SECONDS`.
+The base latency is what disks and links add to every write.  Under load it looks like a
+queue at a thin link, and an estimate that confuses the two either refuses a light load
+or lets a flood grow without bound.  So a latency that harms nobody is tolerated
+whatever its cause, and only clear evidence raises the target beyond that.
 
 Rules:
 
-* The base latency is measured only while the whole cluster has little to apply.  A
-  member that mistook the others' load for it would enlarge its window, and the others
-  would answer in kind.
+* The base latency is at least this member's own sync.  It is more only if a write has
+  waited while the cluster applied little.  A member that mistook the others' load for
+  it would enlarge its window, and the others would answer in kind.
+* The base latency is at most the latency of the last write, so a pause does not last.
 * The rate is assumed to be high until a measurement shows otherwise, so that a burst
   on slow disks needs no more commits than it would without a window.  It is never
   higher than the rate at which this member's store applies, which shows much sooner.
@@ -32,6 +36,7 @@ Rules:
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Final
 
 from attrs import define
@@ -41,8 +46,17 @@ COMMAND_WORK: Final = 8 << 10
 value cost a cluster about as much as a command does."""
 
 QUEUE_SECONDS: Final = 0.1
-"""The seconds of work that a member may have in the log beyond what fills the pipeline.
-A renewal waits about so long behind a flood."""
+"""The seconds of work that a member may always have in the log, beyond what fills the
+pipeline."""
+
+BASE_LATENCIES: Final = 2.5
+"""The base latencies that fill the pipeline.  A write that has just missed a sync waits
+for two, and syncs vary."""
+
+TOLERATED_SECONDS: Final = 0.75
+TOLERATED_SHARE: Final = 0.25
+"""The tolerated latency is this share of the time that the writes have, but at most
+`TOLERATED_SECONDS`.  A renewal may wait so long behind a flood."""
 
 ASSUMED_RATE: Final = 5000 * COMMAND_WORK
 """The work per second that a member expects of its cluster when a load begins."""
@@ -57,7 +71,8 @@ time.  A report that they pile up also lapses after it."""
 LIGHT_WORK: Final = 2 * SMALLEST_WINDOW
 LIGHT_BATCH_WORK: Final = 256 * COMMAND_WORK
 """The first write of a batch measures the base latency if no more than `LIGHT_WORK`, of
-all members together, is applied before it, and the batch has no more than this work."""
+all members together, is applied before it, and the batch has no more than this work.
+Short of an overload, it also does if the cluster's throughput has fallen by half."""
 
 MAX_GROWTH: Final = 4
 """One measurement enlarges the window to at most this many times the work in flight."""
@@ -83,18 +98,18 @@ class _Timed:
 
     @ivar start, end: the values of `WriteWindow.sent` before and after it.
     @ivar in_flight: the work that this member had in flight with it.
+    @ivar is_limited: whether the window had just been full at its proposal.
     @ivar work_ahead: the work of all members that has been applied since its proposal.
     @ivar apply_seconds: the time that the store has been busy since then.
-    @ivar is_light: whether it has measured the base latency.
     """
 
     start: int
     end: int
     proposed_at: float
     in_flight: int
+    is_limited: bool
     work_ahead: int = 0
     apply_seconds: float = 0.0
-    is_light: bool = False
 
 
 @define(slots=True, eq=False)
@@ -103,6 +118,7 @@ class WriteWindow:
     Measures how quickly this member's proposals are applied, and says how much more it
     may propose.
 
+    @ivar sync_seconds: returns how long a sync of this member's log takes at present.
     @ivar sent: the work of all proposals so far.  A proposal's *mark* is the value that
         includes it.
     @ivar done: the highest mark of a proposal that was applied, or no longer counts.
@@ -110,6 +126,7 @@ class WriteWindow:
     @ivar throughput: the recent work per second of this member's proposals.
     """
 
+    sync_seconds: Callable[[], float] = lambda: 0.0
     sent: int = 0
     done: int = 0
     latency: float = 0.0
@@ -118,9 +135,9 @@ class WriteWindow:
     _apply_rate: float = math.inf
     _apply_work: int = 0  # since `_apply_rate` was last measured
     _apply_seconds: float = 0.0
-    _fair_size: float = SMALLEST_WINDOW
+    _cluster_rate: float = 0.0  # the recent work per second of all members
     _base: float = 0.0
-    _earlier_base: float = math.inf
+    _patience: float = 0.0  # the most time of a write since the last measurement
     _timed: _Timed | None = None
     _full_at: float = -math.inf
     _noted_done: int = 0
@@ -143,10 +160,19 @@ class WriteWindow:
     def _stall_seconds(self) -> float:
         return min(max(SHORTEST_STALL_SECONDS, 2 * self.latency), LONGEST_STALL_SECONDS)
 
-    def free(self, now: float) -> float:
-        """Return the work that may be proposed now.  The last write may exceed it."""
-        rate = min(self._rate, self._apply_rate)
-        size = max(self._fair_size, rate * (self._base + QUEUE_SECONDS))
+    @property
+    def _pipeline_seconds(self) -> float:
+        return BASE_LATENCIES * self._base + QUEUE_SECONDS
+
+    def free(self, now: float, seconds: float) -> float:
+        """
+        Return the work that may be proposed now.  The last write may exceed it.
+
+        @param seconds: the time that the next write has in all.
+        """
+        self._patience = max(self._patience, seconds)
+        size = min(self._rate, self._apply_rate) * self._pipeline_seconds
+        size = max(size, self._cluster_rate * QUEUE_SECONDS, SMALLEST_WINDOW)
         free = size - (self.sent - self.done)
         if free <= 0:
             if now - max(self._quiet_since, self._extra_batch_at) < self._stall_seconds:
@@ -169,7 +195,10 @@ class WriteWindow:
             self._quiet_since = now
         start, self.sent = self.sent, self.sent + work
         if self._timed is None:
-            self._timed = _Timed(start, self.sent, now, self.sent - self.done)
+            is_limited = now - self._full_at <= self._stall_seconds
+            self._timed = _Timed(
+                start, self.sent, now, self.sent - self.done, is_limited
+            )
 
     def applied(self, now: float, work: int, apply_seconds: float) -> None:
         """
@@ -178,8 +207,9 @@ class WriteWindow:
         @param work: the work in those entries, whichever member proposed it.
         @param apply_seconds: the time that the store has taken for them.
         """
-        self._measure_store(work, apply_seconds)
         before, self._noted_done = self._noted_done, self.done
+        # Only the proposer knows the operations in a transaction, which `work` omits.
+        self._measure_store(max(work, self.done - before), apply_seconds)
         if self.done > before:
             if now - self._quiet_since > self._stall_seconds:
                 self._committing_since = now  # the gap may have been an outage
@@ -193,7 +223,7 @@ class WriteWindow:
         if self.done <= timed.start:
             timed.work_ahead += work
         elif before <= timed.start:
-            self._measure_base(timed, max(0.0, seconds - timed.apply_seconds))
+            self._measure_base(timed, seconds)
         if self.done >= timed.end:
             self._timed = None
             self._measure_rate(timed, seconds, now)
@@ -211,28 +241,39 @@ class WriteWindow:
 
     def _measure_base(self, timed: _Timed, seconds: float) -> None:
         """Take note that the first write of a batch took `seconds` to commit."""
-        if timed.work_ahead <= LIGHT_WORK and timed.in_flight <= LIGHT_BATCH_WORK:
-            timed.is_light, base = True, min(seconds, MAX_BASE_SECONDS)
-            self._earlier_base, self._base = self._base or base, base
+        before = self._pipeline_seconds
+        if timed.is_limited:
+            # A flood's throughput varies, and its batches take long to cross a link.
+            is_idle = max(timed.work_ahead, timed.in_flight) <= LIGHT_WORK
+        else:
+            usual_work = self._cluster_rate * seconds
+            is_idle = timed.work_ahead <= max(LIGHT_WORK, usual_work / 2)
+        is_first = not self.latency  # a member that starts under load has no better one
+        if (is_idle or is_first) and timed.in_flight <= LIGHT_BATCH_WORK:
+            self._base = seconds - timed.apply_seconds
+        base = max(self._base, self.sync_seconds())
+        self._base = min(base, seconds, MAX_BASE_SECONDS)
+        if timed.is_limited:
+            # Otherwise one slow sync would let many seconds of a flood into the log.
+            self._rate *= min(1.0, before / self._pipeline_seconds)
 
     def _measure_rate(self, timed: _Timed, seconds: float, now: float) -> None:
         """Adapt the window to a batch whose last write was applied after `seconds`."""
         self.latency += (seconds - self.latency) / 2
         self.throughput += (timed.in_flight / seconds - self.throughput) / 2
-        cluster_rate = timed.work_ahead / max(seconds, QUEUE_SECONDS)
-        self._fair_size = max(SMALLEST_WINDOW, cluster_rate * QUEUE_SECONDS)
-        allowed, queued = self._base + QUEUE_SECONDS, seconds - self._base
-        rate = timed.in_flight / max(queued, allowed / MAX_GROWTH)
-        if queued > allowed:
-            self._rate = min(self._rate, rate)
+        weight = min(1.0, seconds / QUEUE_SECONDS)
+        self._cluster_rate += weight * (timed.work_ahead / seconds - self._cluster_rate)
+        patience, self._patience = self._patience or math.inf, 0.0
+        tolerated = min(TOLERATED_SECONDS, TOLERATED_SHARE * patience)
+        target = max(tolerated, self._pipeline_seconds)
+        size = timed.in_flight * min(target / seconds, MAX_GROWTH)
+        rate = size / self._pipeline_seconds
+        if seconds > self._pipeline_seconds:
+            self._rate = rate
         elif now - self._full_at > REMEMBERED_SECONDS:
             self._rate = max(self._rate, rate, ASSUMED_RATE)
         else:
             self._rate = max(self._rate, rate)
-        if not timed.is_light:
-            # Under load the base cannot be measured again, so a rise that only one
-            # measurement has shown would last as long as a flood does.
-            self._base = min(self._base, self._earlier_base)
 
     def reset(self) -> None:
         """

@@ -16,6 +16,8 @@ from kvdb.node.writes.write_window import (
     COMMAND_WORK,
     LONGEST_STALL_SECONDS,
     SMALLEST_WINDOW,
+    TOLERATED_SECONDS,
+    WriteWindow,
 )
 from kvdb.store.codecs.command_codec import split_commands
 from kvdb.store.commands import (
@@ -106,7 +108,7 @@ def test_a_flood_keeps_the_log_short_and_the_cluster_busy(rate, base):
     member.results.clear()
     renewal = member.write(priority=RENEWAL)
     member.run(4, 3 * rate, patience=2.0)
-    assert member.results[renewal][1] < 4 * base + 0.3
+    assert member.results[renewal][1] < max(4 * base + 0.3, 0.55)
     in_time = [one for one, took in member.results.values() if one is DONE and took < 2]
     assert len(in_time) > 0.8 * 4 * rate
     assert member.refused > 5 * len(member.errors()), "most are refused at once"
@@ -198,7 +200,7 @@ def test_a_flood_of_releases_delays_no_renewal_and_starves_no_put():
     member.run(0.5)
     others = member.write(priority=RENEWAL), member.write()
     member.run(5)
-    assert max(member.results[one][1] for one in others) < 0.5
+    assert max(member.results[one][1] for one in others) < TOLERATED_SECONDS + 0.1
     assert all(member.results[one][0] is DONE for one in (*releases, *others))
 
 
@@ -335,3 +337,45 @@ def test_only_what_a_client_holds_can_be_released(command, expected):
     for one in (GrantLease(7, 60), Put(b"/held", b"", lease=7), Put(b"/plain", b"")):
         database.write(one)
     assert is_release(database.store, command) is expected
+
+
+def test_only_callers_that_give_up_slow_down_new_connections():
+    member = Member()
+    member.run(3, 3000, patience=1.0)
+    assert member.refused and not member.proposals.are_callers_leaving()
+    member.proposals.withdraw(member.write())
+    assert member.proposals.are_callers_leaving()
+    member.run(3, 3000, patience=1.0)
+    assert not member.proposals.are_callers_leaving()
+
+
+def test_a_member_that_starts_under_load_learns_of_slow_commits():
+    member = Member(rate=5000, base=1.0)
+    member.others = 3
+    member.run(20, 1000)
+    assert (member.refused, member.errors()) == (0, [])
+
+
+def test_a_busy_member_learns_that_commits_have_become_slow():
+    member = Member(rate=5000, base=0.1)
+    member.run(3, 1000)
+    member.base = 1.5
+    member.run(20, 1000)
+    assert (member.refused, member.errors()) == (0, [])
+
+
+def test_the_operations_of_transactions_count_towards_the_rate_of_the_store():
+    window, work = WriteWindow(), 100 * COMMAND_WORK
+    window.proposed(0.0, work)
+    window.done = work
+    window.applied(0.1, COMMAND_WORK, 0.1)
+    assert window.free(0.1, TIMEOUT) == pytest.approx(work)
+
+
+def test_one_slow_sync_does_not_let_a_flood_into_the_log():
+    member = Member(rate=500)
+    member.run(5, 2000)
+    member.proposals.write_window.sync_seconds = lambda: 1.0
+    for _ in range(100):
+        member.run(STEP, 2000)
+        assert len(member.log) < 2.5 * member.rate
