@@ -56,6 +56,7 @@ class UnreadInput:
     Tracks for how long one socket has had more input than the member has read.
 
     @ivar is_behind: whether the last read has left input unread.
+    @ivar is_pile_of_reads: whether input piles up in which few requests may write.
     @param report: called with True after each read while input piles up, and with False
         once the member has caught up.
     """
@@ -63,6 +64,7 @@ class UnreadInput:
     _clock: IReactorTime
     _report: Callable[[bool], None]
     is_behind: bool = False
+    is_pile_of_reads: bool = False
     _since: float = 0.0
     _has_reported: bool = False
     _requests: int = 0
@@ -78,14 +80,14 @@ class UnreadInput:
         """Record a read, and whether it has left input unread."""
         was_behind, self.is_behind = self.is_behind, has_more
         if not has_more:
+            self.is_pile_of_reads = False
             if self._has_reported:
                 self._has_reported = False
                 self._report(False)
         elif not was_behind:
             self._since, self._requests, self._writes = self._clock.seconds(), 0, 0
-        elif (
-            self._clock.seconds() - self._since >= PILE_UP_SECONDS
-            and self._writes > MIN_WRITE_SHARE * self._requests
-        ):
-            self._has_reported = True
-            self._report(True)
+        elif self._clock.seconds() - self._since >= PILE_UP_SECONDS:
+            self.is_pile_of_reads = self._writes <= MIN_WRITE_SHARE * self._requests
+            if not self.is_pile_of_reads:
+                self._has_reported = True
+                self._report(True)

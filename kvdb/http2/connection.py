@@ -17,6 +17,8 @@ Rules:
 * Input waits while the lane of HTTP/2 has no time left (`kvdb.common.lanes`).  It is
   processed in pieces of `INPUT_PIECE_BYTES`, the rest in later turns.  That also
   bounds the headers that exist at the same time, however well they were compressed.
+* While reads pile up, the connection reads ahead, and skips those that their callers
+  have cancelled (`kvdb.http2.read_ahead`).
 * A connection whose transport is full is neither read nor written.  It then holds what
   its streams send; `Stream.is_full` asks them to stop.
 * What clients make the server hold is counted, and bounded for all connections
@@ -36,6 +38,7 @@ Rules:
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import cached_property
 from itertools import islice
@@ -48,6 +51,7 @@ from twisted.python.failure import Failure
 
 from kvdb.common.unread_input import UnreadInput, has_input
 from kvdb.http2.engine import CONNECTION_WINDOW, STREAM_WINDOW, Engine
+from kvdb.http2.read_ahead import MAX_READ_AHEAD_BYTES, ReadAhead
 from kvdb.http2.server import HTTP2Server
 from kvdb.http2.stream import (
     CANCEL,
@@ -137,6 +141,8 @@ PING_BYTES: Final = 17
 
 PING: Final = 6
 """The frame type of PING in HTTP/2 (RFC 9113, section 6.7)."""
+
+_RANGE_PATH: Final = re.compile(rb"/etcdserverpb\.KV/Range|/v3\w*/kv/range")
 
 _EXHAUSTED: Final[Headers] = [
     (b":status", b"200"),
@@ -473,8 +479,9 @@ class ServedStream:
 def _may_write(headers: Headers) -> bool:
     """Whether a request is anything but an ordinary read of either API."""
     fields = dict(headers)
-    is_range = fields.get(b":path", b"").lower().endswith(b"/range")
-    return not is_range and fields.get(b":method") not in (b"GET", b"HEAD")
+    if fields.get(b":method") == b"POST":
+        return not _RANGE_PATH.fullmatch(fields.get(b":path", b""))
+    return fields.get(b":method") not in (b"GET", b"HEAD")
 
 
 class HTTP2Connection(Protocol):
@@ -506,6 +513,7 @@ class HTTP2Connection(Protocol):
     _full = False  # the transport holds more than its bound
     _dirty = False  # there may be output, and it will be flushed
     _unprocessed = b""  # received, and not processed yet
+    _last_begun = 0  # the number of the newest stream
     _queued = False  # the connection waits for a later turn
     _is_in_unsent_quota = False
     _has_received = True  # something was received since the last check
@@ -525,6 +533,7 @@ class HTTP2Connection(Protocol):
         self.ended_early: dict[int, None] = {}
         self._has_sent_goaway = False
         self._unread = UnreadInput(server.clock, server.turns.note_pile_up)
+        self._ahead = ReadAhead()
 
     def connectionMade(self) -> None:
         """
@@ -558,6 +567,10 @@ class HTTP2Connection(Protocol):
         if self.closing or self._is_drained:
             return
         self._has_received = True
+        if self._ahead.size or (self._unprocessed and self._unread.is_pile_of_reads):
+            self._read_ahead(data)
+            return
+        self._ahead.frames_in(data)
         self._dirty = True
         # For speed, the socket is not asked after a short read.
         is_long = len(data) > INPUT_PIECE_BYTES
@@ -581,9 +594,13 @@ class HTTP2Connection(Protocol):
         while start < len(data) and not (self._queued or self._full or self.closing):
             self.engine.receive(data[start : start + INPUT_PIECE_BYTES])
             start += INPUT_PIECE_BYTES
+            while start >= len(data) and self._ahead.size:
+                data, start = self._take_piece(), 0
             if start < len(data) and self.server.turns.streams.is_over():
                 self._wait_for_turn()
         self._unprocessed = data[start:]
+        if not self._unprocessed:
+            self._ahead.cancelled.clear()  # streams that the engine has refused
         self._regulate()
 
     def _wait_for_turn(self) -> None:
@@ -595,9 +612,9 @@ class HTTP2Connection(Protocol):
     def _regulate(self) -> None:
         """
         Pause reading the socket while the transport's send buffer is full or received
-        data is still unprocessed; otherwise resume reading.
+        data is still unprocessed, unless the connection reads ahead.
         """
-        stop = self._full or bool(self._unprocessed)
+        stop = self._full or (bool(self._unprocessed) and not self._may_read_ahead())
         if stop == self._is_reading_paused or self.closing:
             return
         self._is_reading_paused = stop
@@ -605,6 +622,27 @@ class HTTP2Connection(Protocol):
             self.transport.pauseProducing()
         else:
             self.transport.resumeProducing()
+
+    def _read_ahead(self, data: bytes) -> None:
+        before = self._ahead.size
+        for start in range(0, len(data), INPUT_PIECE_BYTES):
+            self._ahead.add(data[start : start + INPUT_PIECE_BYTES], self._last_begun)
+        self.server.read_ahead_bytes += self._ahead.size - before
+        self._regulate()
+
+    def _take_piece(self) -> bytes:
+        """Return the next piece of the input that was read ahead."""
+        before, data = self._ahead.size, self._ahead.take()
+        self.server.read_ahead_bytes += self._ahead.size - before
+        self._unread.was_read(has_more=self._ahead.size > 0)
+        return data
+
+    def _may_read_ahead(self) -> bool:
+        return (
+            self._unread.is_pile_of_reads
+            and self._ahead.size < MAX_READ_AHEAD_BYTES
+            and self.server.read_ahead_bytes < self.server.max_held_bytes
+        )
 
     def next_turn(self) -> None:
         """
@@ -624,6 +662,11 @@ class HTTP2Connection(Protocol):
     # Events of the engine.
 
     def begun(self, number: int, headers: Headers) -> None:
+        self._last_begun = number
+        if number in self._ahead.cancelled:
+            self._ahead.cancelled.remove(number)
+            if not _may_write(headers):  # a write may be the release of a lock
+                return
         stream = ServedStream(self, number, headers)
         self.streams[number] = stream
         if len(self.streams) > UNCOUNTED_STREAMS and not self._admit(stream):
@@ -940,6 +983,8 @@ class HTTP2Connection(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.closing = True
         self._unprocessed = b""
+        self.server.read_ahead_bytes -= self._ahead.size
+        self._ahead = ReadAhead()
         self._cancel_quiet_call()
         self.server.forget(self)
         for stream in list(self.streams.values()):

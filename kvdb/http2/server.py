@@ -124,6 +124,8 @@ class HTTP2Server(Generic[C]):
         not read the clock.
     @ivar held_bytes: the request data that all connections buffer.
     @ivar counted_streams: the open streams that count against `MAX_COUNTED_STREAMS`.
+    @ivar read_ahead_bytes: the input that all connections have read ahead.  They stop
+        doing so at `max_held_bytes`.
     """
 
     protocol: Callable[[HTTP2Server[C]], C]
@@ -137,6 +139,7 @@ class HTTP2Server(Generic[C]):
     now: float = 0.0
     held_bytes: int = 0
     counted_streams: int = 0
+    read_ahead_bytes: int = field(default=0, init=False)
     max_held_bytes: int = field(default=MAX_HELD_REQUEST_BYTES, kw_only=True)
     _open: dict[Connection, None] = field(factory=dict)
     _dirty: list[Connection] = field(factory=list)
