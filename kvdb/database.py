@@ -606,11 +606,14 @@ class Database(Protocol):
         `kvdb.common.unread_input`).  A report that is not repeated soon lapses.
         """
 
-    def read_for(self, caller: Completion[None]) -> None:
+    def read_for(self, caller: Completion[None], is_urgent: bool = False) -> None:
         """
         Notify `caller` once a read of the local store is linearizable.  This is
         `read_barrier` without the cost of a Deferred.  `caller` may be notified before
         this method returns.
+
+        @param is_urgent: whether the read overtakes ordinary ones, because it is for a
+            probe or for the renewal of a lease.
         """
 
     def read_barrier(self) -> Deferred[None]:
@@ -781,3 +784,10 @@ class Database(Protocol):
         Whether this member is healthy enough for clients to be sent to it, as readiness
         probes report (`Ability.READY`).
         """
+
+
+def barrier_of(database: Database, *, is_urgent: bool) -> Deferred[None]:
+    """Start a read barrier that may be urgent (see `Database.read_for`)."""
+    done: Deferred[None] = Deferred()
+    database.read_for(done, is_urgent)
+    return done

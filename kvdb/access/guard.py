@@ -239,7 +239,8 @@ class Guard:
         gRPC and only as an account, because it may be that of a proxy, which must not
         lend its user to all its clients.
     @ivar confirm: waits until the rules include every change committed before the
-        request, see `kvdb.rights.accounts`; None if they always do.
+        request, see `kvdb.rights.accounts`; None if they always do.  Its argument says
+        whether the wait is urgent, as for the renewal of a lease.
     @ivar token_key: the key that signs tokens; empty if there is none yet.
     @ivar token_ttl: the seconds for which a token is valid; 0 for no limit.
     @ivar time_of_day: returns the seconds since 1970, which unlike `clock` can be
@@ -254,7 +255,7 @@ class Guard:
     in_thread: InThread
     entropy: Callable[[int], bytes]
     has_file: bool = field(init=False)
-    confirm: Callable[[], Deferred[None]] | None = None
+    confirm: Callable[[bool], Deferred[None]] | None = None
     token_key: bytes = field(default=b"", repr=False)
     revocations: int = 0
     revoked: Callable[[str], None] = field(kw_only=True)

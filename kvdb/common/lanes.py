@@ -179,6 +179,7 @@ class Turns(Lane):
     @ivar probes: the lane of health checks and operators' requests.
     @ivar streams: the lane of the input of HTTP/2 connections.
     @ivar reads: the lane of reads of single keys, which may have to wait for the disk.
+    @ivar renewals: the lane in which renewals of leases begin, and read their keys.
     @ivar note_pile_up: is told whether the input of clients piles up unread
         (`kvdb.common.unread_input`).
     """
@@ -189,10 +190,12 @@ class Turns(Lane):
     probes: Lane = field(init=False)
     streams: Lane = field(init=False)
     reads: Lane = field(init=False)
+    renewals: Lane = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.requests, self.probes = Lane(self.clock), Lane(self.clock)
         self.streams, self.reads = Lane(self.clock), Lane(self.clock)
+        self.renewals = Lane(self.clock)
 
     def is_over(self) -> bool:
         """
@@ -207,7 +210,13 @@ class Turns(Lane):
     def forget(self, connection: Waiting) -> None:
         """Remove `connection` from the queues of all lanes."""
         Lane.forget(self, connection)
-        for lane in (self.requests, self.probes, self.streams, self.reads):
+        for lane in (
+            self.requests,
+            self.probes,
+            self.streams,
+            self.reads,
+            self.renewals,
+        ):
             lane.forget(connection)
 
 

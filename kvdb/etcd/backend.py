@@ -14,7 +14,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from kvdb.access.rights import ANY_ROLE, Need, reads
 from kvdb.common.key_range import KeyRange, one_key
-from kvdb.common.lanes import Turns
+from kvdb.common.lanes import Lane, Turns
 from kvdb.database import Completion, Database, Withdraw
 from kvdb.etcd import errors
 from kvdb.etcd.calls import Caller, Pending
@@ -24,6 +24,7 @@ from kvdb.etcd.wire import first_field
 from kvdb.http.tasks import Steps, Stepwise, start
 from kvdb.queries.deletion import Deletions
 from kvdb.queries.range_query import SortMemory
+from kvdb.rights.accounts import rights_barrier
 from kvdb.rights.lease_rights import may_use
 from kvdb.rights.rechecks import wait_and_check
 from kvdb.store.commands import Command, Outcome
@@ -172,14 +173,13 @@ class Backend:
         """
         return partial(self.database.write_for, command, deadline=caller.deadline)
 
-    def barrier(self) -> Deferred[Any]:
+    def barrier(self, *, is_urgent: bool = False) -> Deferred[Any]:
         """
         Start a read barrier.  The Deferred fires once reading keys, users and roles
         from this member's store is linearizable.
         """
         guard = self.permissions.guard
-        confirm = None if guard is None else guard.confirm
-        return (confirm or self.database.read_barrier)()
+        return rights_barrier(self.database, guard, is_urgent=is_urgent)
 
     def wait(
         self,
@@ -199,17 +199,23 @@ class Backend:
         return start(wait_and_check(awaited, self.database, check, serializable))
 
     def linearize(
-        self, caller: Caller, needs: Sequence[Need], *leases: int
+        self,
+        caller: Caller,
+        needs: Sequence[Need],
+        *leases: int,
+        is_renewal: bool = False,
     ) -> Deferred[Any]:
         """
         Wait for a read barrier, then check that `caller` has the permissions `needs`.
 
         @param leases: the ids, signed or unsigned, of leases that the caller must be
             allowed to use.  An id of 0 means no lease.
+        @param is_renewal: whether the checks overtake the other work of clients.
         """
-        checked = self.wait(self.barrier(), caller, needs)
+        checked = self.wait(self.barrier(is_urgent=is_renewal), caller, needs)
         if used := [unsigned(lease) for lease in leases if lease]:
-            checked.addCallback(lambda _: self._check_leases(caller, needs, used))
+            lane = self.turns.renewals if is_renewal else self.turns.reads
+            checked.addCallback(lambda _: self._check_leases(caller, needs, used, lane))
         return checked
 
     def allow_stale(self, caller: Caller, needs: Sequence[Need]) -> Deferred[None]:
@@ -268,7 +274,7 @@ class Backend:
 
     @Stepwise
     def _check_leases(
-        self, caller: Caller, needs: Sequence[Need], leases: Sequence[int]
+        self, caller: Caller, needs: Sequence[Need], leases: Sequence[int], lane: Lane
     ) -> Steps[None]:
         guard = self.permissions.guard
         if guard is None or guard.access is None:
@@ -278,7 +284,7 @@ class Backend:
         while (
             principal := (yield self.permissions.identify(guard, caller))
         ) != checked:
-            checking = may_use(self.database, self.turns, principal, *leases)
+            checking = may_use(self.database, lane, principal, *leases)
             if not (yield self.wait(checking, caller, needs)):
                 raise denial_for(principal)
             checked = principal

@@ -60,7 +60,9 @@ class Permissions:
         guard = self.guard
         if guard is None or guard.confirm is None:
             return self.check_here(caller, needs)
-        return guard.confirm().addCallback(lambda _: self.check_here(caller, needs))
+        return guard.confirm(False).addCallback(
+            lambda _: self.check_here(caller, needs)
+        )
 
     def check_here(
         self, caller: Caller, needs: Sequence[Need]

@@ -170,7 +170,7 @@ class ConnectionSite(Protocol):
     histograms: dict[str, Histogram]
     http2: HTTP2 | None
 
-    def full_lane(self, target: bytes) -> Lane | None:
+    def full_lane(self, method: bytes, target: bytes) -> Lane | None:
         """Return the lane in which a request for `target` must wait, if it must."""
 
     def speaks_tls(self, peer: Any) -> None:
@@ -208,10 +208,10 @@ CLOSING: Final = State.CLOSING
 _TAKES_MORE: Final = (READING, DELEGATED, HANDLING)
 
 
-def _target_of(data: bytes) -> bytes:
-    """The target in the request line that begins `data`; empty if there is none yet."""
+def _method_and_target(data: bytes) -> tuple[bytes, bytes]:
+    """The method and the target that begin `data`; empty until they have arrived."""
     words = data[:MAX_REQUEST_LINE_BYTES].split(b" ", 2)
-    return words[1] if len(words) > 2 else b""
+    return (words[0], words[1]) if len(words) > 2 else (b"", b"")
 
 
 class HTTPConnection(http.HTTPChannel):
@@ -249,6 +249,7 @@ class HTTPConnection(http.HTTPChannel):
     _discards_next_body = False  # the body of the next request is to be discarded
     _has_unread_input = False  # the last response preceded the end of its request
     _turn_bytes_used = 0.0  # how much of this turn's `TURN_BYTES` is used
+    _request_line = b"", b""  # the method and the target, which choose the lane
     _header_count = 0  # of the request that twisted.web is reading
     _last_write_bytes = 0
     _plain_count = 0  # requests that the fast path has responded to
@@ -362,7 +363,7 @@ class HTTPConnection(http.HTTPChannel):
         elif state is DELEGATED:
             if self._waits_for_turn:
                 self._hold_pipelined(data)
-            elif not self._postpone(data, b""):
+            elif not self._postpone(data):
                 super().dataReceived(data)
                 self._pause_if_body_waits()
         elif state is not CLOSING:
@@ -420,7 +421,7 @@ class HTTPConnection(http.HTTPChannel):
         if exchange is None:
             # HTTP/2 has a lane of its own.
             is_http2 = PREFACE.startswith(data[: len(PREFACE)])
-            if is_http2 or not self._postpone(data, _target_of(data)):
+            if is_http2 or not self._postpone(data):
                 self._delegate(data)
             return
         end = exchange.body_end
@@ -431,7 +432,7 @@ class HTTPConnection(http.HTTPChannel):
             self._needed_bytes = end
             self._admit(end - exchange.body_start)
             return
-        if not exchange.is_light and self._postpone(data, b""):
+        if not exchange.is_light and self._postpone(data):
             return
         if len(data) > end:
             self._hold(data[end:])
@@ -441,15 +442,17 @@ class HTTPConnection(http.HTTPChannel):
 
     # Turns.
 
-    def _postpone(self, data: bytes, target: bytes) -> bool:
+    def _postpone(self, data: bytes) -> bool:
         """
-        Keep `data` until a later turn of the reactor, if the lane of a request for
-        `target` has no time left.  Return whether it was postponed.
+        Keep `data` until a later turn of the reactor, if the lane of its request has
+        no time left.  Return whether it was postponed.
         """
         if self._has_turn:
             self._has_turn = False
             return False
-        lane = self.site.full_lane(target)
+        if self.state is READING:
+            self._request_line = _method_and_target(data)
+        lane = self.site.full_lane(*self._request_line)
         if lane is None:
             return False
         self._waits_for_turn = True

@@ -151,6 +151,7 @@ class Site(server.Site):
         (`kvdb.http.connection_pool`).
     @param is_lasting: returns whether a request for a given URL may occupy an HTTP/1.1
         connection indefinitely, as a watch does.
+    @param is_renewal: returns whether a given method and URL renew a lease.
     @ivar turns_away: returns whether the refusal of a request for a given URL ends its
         connection, because another member would serve the client better.
     @param stop_work: ends the work that outlives its requests, when the server stops.
@@ -179,6 +180,7 @@ class Site(server.Site):
         reserved_connections: int = 0,
         is_lasting: Callable[[bytes], bool] = lambda _: False,
         turns_away: Callable[[bytes], bool] = lambda _: False,
+        is_renewal: Callable[[bytes, bytes], bool] = lambda *_: False,
         body_bytes: int = MAX_BODIES_BYTES,
         unsent_bytes: int = MAX_UNSENT_BYTES,
         **kwargs: Any,
@@ -205,6 +207,7 @@ class Site(server.Site):
         self.unsent_streams = UnsentQuota(count_hit, max_bytes=unsent_bytes)
         self.open: dict[Any, None] = {}
         self.is_urgent = is_urgent
+        self._is_renewal = is_renewal
         self._spare: dict[Any, None] = {}
         self.counts: dict[Counted, int] = defaultdict(int)  # a `Counter` is slower
         self.histograms: dict[str, Histogram] = defaultdict(Histogram)
@@ -230,17 +233,20 @@ class Site(server.Site):
         """
         return self._pool.is_restricted(channel) and self._is_lasting(target)
 
-    def full_lane(self, target: bytes) -> Lane | None:
+    def full_lane(self, method: bytes, target: bytes) -> Lane | None:
         """
         Return the lane in which a request for the URL `target` must wait for a later
         turn of the reactor, or None if it may be served now.
         """
         if not self._lane.is_over():
             return None
-        if not self.is_urgent(target):
+        if self._is_renewal(method, target):
+            lane = self.turns.renewals
+        elif self.is_urgent(target):
+            lane = self.turns.probes
+        else:
             return self._lane
-        probes = self.turns.probes
-        return probes if probes.is_over() else None
+        return lane if lane.is_over() else None
 
     def _abort(self, channel: Any, limit: Limit) -> None:
         self.limit_hits.hit(limit)

@@ -121,13 +121,17 @@ class Task(Generic[T]):
         """
         Cancel the Deferred that the generator waits for, and raise `CancelledError` at
         each of its further waits.  A write that is held back is withdrawn.  One in
-        flight cannot be, nor can a read barrier, so the generator learns its outcome.
+        flight cannot be, so the generator learns its outcome.  The wait for a read
+        barrier ends at once, so that nothing is read for a client that has left.
         """
         self._is_cancelled = True
         if self._withdraw is not None:
             self._withdraw()
         if self._deferred is not None:
             self._deferred.cancel()
+        if self._withdraw is None and not self._is_running:
+            # The task ends here, and ignores the result that the barrier has later.
+            self.errback(CancelledError())
 
 
 def _abandon(awaited: object) -> None:

@@ -39,6 +39,7 @@ from kvdb.node.leader_calls import CALL_TYPES
 from kvdb.node.parts import Parts
 from kvdb.node.pump import Handlers
 from kvdb.node.raft_state import RaftObserver
+from kvdb.node.reads import ReaderKind
 from kvdb.node.status import alarms, node_status
 from kvdb.node.storage.snapshots import Incoming
 from kvdb.node.timestamps import time_ms_of
@@ -188,9 +189,11 @@ class Node(Parts, RaftObserver):
     def note_pile_up(self, is_piling_up: bool) -> None:
         self.requests.note_pile_up(is_piling_up)
 
-    def read_for(self, caller: Completion[None]) -> None:
+    def read_for(self, caller: Completion[None], is_urgent: bool = False) -> None:
         if self.health.ruled_out and (error := self._before_degraded_read()):
             caller.errback(error)
+        elif is_urgent:
+            self.requests.read_for(caller, ReaderKind.URGENT)
         else:
             self.requests.read_for(caller)
 

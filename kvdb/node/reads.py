@@ -14,11 +14,17 @@ Rules:
 * no two requests have the same context.  A leader of an earlier release identifies
   requests by their contexts, and takes delayed heartbeat responses for a confirmation
   of a repeated one;
-* the number of readers is bounded, and there is no round without any.
+* the number of readers is bounded, and there is no round without any;
+* all kinds of readers share the rounds, but each has a queue and a bound of its own.
+  So none waits behind a flood of another;
+* readers are released at least as fast as they arrive.  A flood then waits in its own
+  sockets, and not here, where all other clients would wait behind it.
 """
 
 from __future__ import annotations
 
+import enum
+import math
 import struct
 from collections import deque
 from collections.abc import Callable
@@ -33,8 +39,12 @@ from kvdb.telemetry.limits import Limit
 from kvdb.telemetry.pools import PoolUse
 
 MAX_WAITING: Final = 65_536
-"""The most linearizable reads that may wait on one member.  Further reads are
-refused."""
+"""The most linearizable reads that may wait on one member.  Further reads are refused.
+Each `ReaderKind` is counted separately."""
+
+MAX_OWED_RELEASES: Final = 1024
+"""The most reads that are released in a row regardless of the time, because as many
+have arrived meanwhile.  It exceeds what HTTP/2 parses in a turn of the reactor."""
 
 MAX_ROUNDS: Final = 4
 """The most requests for the leader's commit index that a member has in flight.  Further
@@ -50,14 +60,32 @@ _ROUND_ID = struct.Struct(">QQ")  # session, number of the round
 _ATTEMPT = struct.Struct(">Q")
 
 
+class ReaderKind(enum.IntEnum):
+    """
+    The queue in which a reader waits.  Lower numbers go first.
+
+    @cvar OWN: the member itself, as when it measures its lag.
+    @cvar URGENT: the renewal of a lease, or a health check.
+    """
+
+    OWN = 0
+    URGENT = 1
+    ORDINARY = 2
+
+
+_Readers = deque[tuple[float, Completion[None]]]  # each with its deadline
+
+
 @define(slots=True, eq=False)
 class _Round:
     """
-    Reads that share one request for the leader's commit index, with their deadlines.
+    Reads that share one request for the leader's commit index.
+
+    @ivar queues: the readers, by their `ReaderKind`.
     """
 
-    readers: deque[tuple[float, Completion[None]]]
-    asked_at: float
+    queues: tuple[_Readers, ...] = field(factory=lambda: (deque(), deque(), deque()))
+    asked_at: float = 0.0
     attempt: int = 0
 
 
@@ -76,18 +104,25 @@ class Reads:
 
     session: int
     timeout: float
-    _gathering: deque[tuple[float, Completion[None]]] = field(factory=deque)
+    _gathering: _Round = field(factory=_Round)
     _asked: dict[bytes, _Round] = field(factory=dict)  # by the id of the round
     confirmed: list[tuple[int, _Round]] = field(factory=list)
     _lowest_awaited: int = 0  # no lower index is waited for
-    _waiting: int = 0
+    _waiting: list[int] = field(factory=lambda: [0, 0, 0])  # by `ReaderKind`
+    _arrived: list[int] = field(factory=lambda: [0, 0, 0])  # since the last release
+    _is_behind: bool = False  # the last release has left readers that may read
     _number: int = 0
 
     def pool_use(self) -> PoolUse:
         """Return the number of waiting reads, and its limit."""
-        return PoolUse(self._waiting, MAX_WAITING)
+        return PoolUse(max(self._waiting), MAX_WAITING)
 
-    def submit(self, now: float, caller: Completion[None]) -> None:
+    def submit(
+        self,
+        now: float,
+        caller: Completion[None],
+        kind: ReaderKind = ReaderKind.ORDINARY,
+    ) -> None:
         """
         Queue a linearizable read until the next request for the leader's commit index
         (ReadIndex) is sent.
@@ -96,17 +131,18 @@ class Reads:
         @raise Unavailable: too many reads are waiting.  This is raised, not passed to
             `caller`.
         """
-        if self._waiting >= MAX_WAITING:
+        if self._waiting[kind] >= MAX_WAITING:
             raise Unavailable(
-                f"{self._waiting} reads are already waiting",
+                f"{MAX_WAITING} reads are already waiting",
                 "Slow down, or read with consistency=stale.",
                 limit=Limit.WAITING_READS,
             )
-        self._waiting += 1
-        self._gathering.append((now + self.timeout, caller))
+        self._waiting[kind] += 1
+        self._arrived[kind] += 1
+        self._gathering.queues[kind].append((now + self.timeout, caller))
 
     def __len__(self) -> int:
-        return self._waiting
+        return sum(self._waiting)
 
     @property
     def rounds(self) -> int:
@@ -123,7 +159,7 @@ class Reads:
         Whether some linearizable reads have yet to request the leader's commit index,
         and the limit on such requests in flight allows another.
         """
-        return bool(self._gathering) and len(self._asked) < MAX_ROUNDS
+        return any(self._gathering.queues) and len(self._asked) < MAX_ROUNDS
 
     def ask(self, now: float, read_index: Callable[[bytes], None]) -> None:
         """
@@ -134,8 +170,8 @@ class Reads:
             return
         self._number += 1
         round_id = _ROUND_ID.pack(self.session, self._number)
-        self._asked[round_id] = _Round(self._gathering, now)
-        self._gathering = deque()
+        self._gathering.asked_at = now
+        self._asked[round_id], self._gathering = self._gathering, _Round()
         read_index(round_id + _ATTEMPT.pack(0))
 
     def ask_again(
@@ -170,70 +206,62 @@ class Reads:
 
     def applied_to(self, index: int, is_over: Callable[[], bool] = never_over) -> bool:
         """
-        Complete the reads that waited for the store to apply entries up to `index`, in
-        order, and return whether all of them were completed.
+        Complete the reads that waited for the store to apply entries up to `index`, and
+        return whether all of them were completed.
 
-        @param is_over: asked after each read whether the rest must wait for another
-            call.
+        @param is_over: asked after a read whether the rest must wait for another call.
         """
         if index < self._lowest_awaited:
             return True  # for speed: a stalled member calls this at every Raft event
-        is_complete = True
-        for needed, round_ in self.confirmed.copy():
-            if needed <= index:
-                is_complete = self._release(round_, is_over)
-                if not is_complete:
-                    break
-        self.confirmed = [one for one in self.confirmed if one[1].readers]
+        ready = [round_ for needed, round_ in self.confirmed if needed <= index]
+        arrived, self._arrived, released = self._arrived, [0, 0, 0], 0
+        for kind, waiting in enumerate(self._waiting):
+            if waiting:
+                # A single burst is no flood, and so is released by time alone.  But no
+                # kind gets less than the one before it, which may have used all time.
+                owed = min(arrived[kind], MAX_OWED_RELEASES) if self._is_behind else 0
+                released = self._release(ready, kind, max(owed, released), is_over)
+        self.confirmed = [one for one in self.confirmed if any(one[1].queues)]
         self._lowest_awaited = min((needed for needed, _ in self.confirmed), default=0)
-        return is_complete
+        self._is_behind = bool(self.confirmed) and self._lowest_awaited <= index
+        return not self._is_behind
 
-    def _release(self, round_: _Round, is_over: Callable[[], bool]) -> bool:
-        """Complete a round's reads until `is_over`; return whether time is left."""
-        readers = round_.readers
-        # Each reader leaves the round first, because its callback may refuse all reads.
-        while readers:
-            _, caller = readers.popleft()
-            self._waiting -= 1
-            caller.callback(None)
-            if is_over():
-                return False
-        return True
+    def _release(
+        self, rounds: list[_Round], kind: int, owed: int, is_over: Callable[[], bool]
+    ) -> int:
+        """Complete `owed` reads of a `kind`, and more until `is_over`; count them."""
+        count = 0
+        if kind == ReaderKind.OWN:
+            is_over = never_over  # they are few, and others rely on their results
+        for round_ in rounds:
+            readers = round_.queues[kind]
+            # Each reader leaves first, because its callback may refuse all reads.
+            while readers:
+                _, caller = readers.popleft()
+                self._waiting[kind] -= 1
+                caller.callback(None)
+                count += 1
+                if count > owed and is_over():
+                    return count
+        return count
 
     def expire(self, now: float, why: Unavailable) -> None:
         """Fail the reads whose time has run out."""
-        late = self._remove_expired(self._gathering, now)
-        for round_id, round_ in list(self._asked.items()):
-            late += self._remove_expired(round_.readers, now)
-            if not round_.readers:
-                del self._asked[round_id]
-        for _, round_ in self.confirmed:
-            late += self._remove_expired(round_.readers, now)
-        self.confirmed = [one for one in self.confirmed if one[1].readers]
-        self._refuse(late, why)
-
-    @staticmethod
-    def _remove_expired(
-        readers: deque[tuple[float, Completion[None]]], now: float
-    ) -> list[Completion[None]]:
-        # All have the same timeout, so the oldest comes first.
         late = []
-        while readers and readers[0][0] <= now:
-            late.append(readers.popleft()[1])
-        return late
+        confirmed = [round_ for _, round_ in self.confirmed]
+        for round_ in (self._gathering, *self._asked.values(), *confirmed):
+            for kind, readers in enumerate(round_.queues):
+                # All have the same timeout, so the oldest comes first.
+                while readers and readers[0][0] <= now:
+                    late.append(readers.popleft()[1])
+                    self._waiting[kind] -= 1
+        if not late:
+            return
+        self._asked = {key: one for key, one in self._asked.items() if any(one.queues)}
+        self.confirmed = [one for one in self.confirmed if any(one[1].queues)]
+        for caller in late:
+            caller.errback(why.again())
 
     def refuse_all(self, why: Unavailable) -> None:
         """Fail all waiting reads with the error `why`."""
-        rounds = [*self._asked.values(), *(round_ for _, round_ in self.confirmed)]
-        self._asked.clear()
-        self.confirmed.clear()
-        readers = [*self._gathering, *(r for round_ in rounds for r in round_.readers)]
-        self._gathering = deque()
-        for round_ in rounds:
-            round_.readers.clear()  # `applied_to` may be releasing them
-        self._refuse([caller for _, caller in readers], why)
-
-    def _refuse(self, readers: list[Completion[None]], why: Unavailable) -> None:
-        self._waiting -= len(readers)
-        for caller in readers:
-            caller.errback(why.again())
+        self.expire(math.inf, why)

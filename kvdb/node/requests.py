@@ -32,7 +32,7 @@ from kvdb.database import (
     nothing_to_withdraw,
 )
 from kvdb.node.raft_state import RaftState
-from kvdb.node.reads import Reads
+from kvdb.node.reads import ReaderKind, Reads
 from kvdb.node.timestamps import time_ms_of
 from kvdb.node.writes.proposals import (
     CLIENT,
@@ -248,13 +248,15 @@ class Requests:
         if not is_piling_up:
             self._wake()
 
-    def read_for(self, caller: Completion[None]) -> None:
+    def read_for(
+        self, caller: Completion[None], kind: ReaderKind = ReaderKind.ORDINARY
+    ) -> None:
         """Notify `caller` once a read of the local store is linearizable."""
         if not self._raft.running:
             caller.errback(Stopping())
             return
         try:
-            self.reads.submit(self._clock.seconds(), caller)
+            self.reads.submit(self._clock.seconds(), caller, kind)
         except Unavailable as error:
             caller.errback(error)
         else:
@@ -263,9 +265,10 @@ class Requests:
     def read_barrier(self) -> Deferred[None]:
         """
         Return a Deferred that fires once a read of the local store is linearizable.
+        It is for the member's own reads, which overtake those of clients.
         """
         done: Deferred[None] = Deferred()
-        self.read_for(done)
+        self.read_for(done, ReaderKind.OWN)
         return done
 
     def refuse_waiting(self, why: str) -> None:

@@ -140,7 +140,7 @@ class Unreplicated(Database):
     def note_pile_up(self, is_piling_up: bool) -> None:
         pass  # no write waits here
 
-    def read_for(self, caller: Completion[None]) -> None:
+    def read_for(self, caller: Completion[None], is_urgent: bool = False) -> None:
         self.read_barrier().addCallbacks(
             caller.callback, lambda f: caller.errback(f.value)
         )

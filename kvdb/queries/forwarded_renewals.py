@@ -52,6 +52,7 @@ from kvdb.queries.renewal_codec import (
     encode_response,
 )
 from kvdb.queries.renewals import RENEW_SECONDS, RENEWED_TOGETHER, Renewals
+from kvdb.rights.accounts import rights_barrier
 from kvdb.rights.lease_rights import may_use, may_use_all
 from kvdb.telemetry.limits import Limit
 from kvdb.telemetry.pools import PoolUse
@@ -288,7 +289,7 @@ class RenewalServer:
         try:
             if guard is not None and not guard.is_open:
                 # This member's accounts, and the keys of the leases, may be outdated.
-                yield (guard.confirm or self._database.read_barrier)()
+                yield rights_barrier(self._database, guard, is_urgent=True)
             if digest != _access_digest(guard):
                 return b""
             principal: Principal = yield self._identify(credentials)
@@ -340,7 +341,7 @@ class RenewalServer:
         is_free = may_use_all(principal)
         for lease in distinct:
             if is_free or (
-                yield may_use(self._database, self._turns, principal, lease)
+                yield may_use(self._database, self._turns.renewals, principal, lease)
             ):
                 try:
                     self._renewals.renew(lease, commits)

@@ -11,6 +11,7 @@ from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem
 from kvdb.http.tasks import Steps, Stepwise
 from kvdb.rest.endpoints import LOCAL, Endpoint
+from kvdb.rest.handlers import leases
 from kvdb.rest.refusals import denied, unauthorized
 from kvdb.rights.accounts import require_accounts
 
@@ -51,7 +52,7 @@ def check_access(
     ):
         # This member's rules may lag behind the leader's.  Without the barrier, it
         # could honour a permission that has already been revoked.
-        yield guard.confirm()
+        yield guard.confirm(endpoint is not None and endpoint.handler is leases.renew)
         request.has_passed_barrier = True
     elif guard.uses_accounts:
         require_accounts(guard)

@@ -209,7 +209,7 @@ class StreamChannel:
         if self._request is not None:
             self._request.has_trailer = self._stream.has_trailers
             self._is_due = True
-            if (lane := self.site.full_lane(self._path)) is not None:
+            if (lane := self.site.full_lane(self._command, self._path)) is not None:
                 lane.wait(self)
             else:
                 self.next_turn()

@@ -18,7 +18,7 @@ from kvdb.database import Database
 from kvdb.etcd.actions import CallActions
 from kvdb.etcd.server import make_services
 from kvdb.etcd.transports.framing import max_message_bytes
-from kvdb.etcd.transports.gateway import ETCD_PREFIXES, Gateway, method_at
+from kvdb.etcd.transports.gateway import ETCD_PREFIXES, KEEP_ALIVE, Gateway, method_at
 from kvdb.etcd.transports.ledger import Ledger
 from kvdb.etcd.transports.rpc import GrpcService
 from kvdb.http.bounded_request import BoundedRequest
@@ -35,6 +35,7 @@ from kvdb.rest.body_limits import body_limit
 from kvdb.rest.context import Context, Exposition, Rates, RestSettings
 from kvdb.rest.endpoints import LASTING_CALLS, PROBES, STREAMS, URGENT, URGENT_CALLS
 from kvdb.rest.fast_path import SAMPLED_ROUTE, KeyFastPath
+from kvdb.rest.handlers.leases import LEASES_PREFIX
 from kvdb.rest.over_http2 import BothAPIs
 from kvdb.rest.over_twisted import API, RawPathResource
 from kvdb.rest.parsing import target_path
@@ -174,6 +175,7 @@ def make_site(
         reactor=clock,
         is_urgent=partial(_is_urgent, settings.has_probes),
         is_lasting=_is_lasting,
+        is_renewal=_is_renewal,
         turns_away=partial(_turns_away, database, settings.has_probes),
         calls=calls,
         make_http2=make_http2,
@@ -196,6 +198,12 @@ def _is_lasting(target: bytes) -> bool:
         return label_of(target) == "watch"
     method = method_at(path)
     return method is not None and method.name.rpartition("/")[2] in LASTING_CALLS
+
+
+def _is_renewal(method: bytes, target: bytes) -> bool:
+    if target.startswith(ETCD_PREFIXES):
+        return method_at(target) is KEEP_ALIVE
+    return method == b"POST" and target.startswith(LEASES_PREFIX)
 
 
 def _turns_away(database: Database, has_probes: bool, target: bytes) -> bool:

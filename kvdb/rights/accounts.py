@@ -33,7 +33,7 @@ from kvdb.access.guard import Guard
 from kvdb.access.rules import MAX_PREFIXES, Access, Principal, User
 from kvdb.access.secrets import parse_hashed
 from kvdb.common.key_range import KeyRange, with_prefix
-from kvdb.database import Database, Unavailable
+from kvdb.database import Database, Unavailable, barrier_of
 from kvdb.store.access.account_change import KeyGrant, KeyRight
 from kvdb.store.access.accounts import (
     MAX_ACCOUNTS,
@@ -261,8 +261,9 @@ class EnforcedAccounts:
             self._users = Users(accounts)
         return Access(self._users, Principal(None))
 
-    def _confirm(self) -> Deferred[None]:
-        return self._database.read_barrier().addCallback(self._confirmed)
+    def _confirm(self, is_urgent: bool) -> Deferred[None]:
+        barrier = barrier_of(self._database, is_urgent=is_urgent)
+        return barrier.addCallback(self._confirmed)
 
     def _confirmed(self, _: None) -> Deferred[None] | None:
         if not self._has_caught_up:
@@ -274,3 +275,16 @@ class EnforcedAccounts:
         return deferLater(
             guard.clock, INITIAL_ACCOUNTS_SECONDS, require_accounts, guard
         )
+
+
+def rights_barrier(
+    database: Database, guard: Guard | None, *, is_urgent: bool
+) -> Deferred[None]:
+    """
+    Start a read barrier, after which this member's keys, users and roles are current.
+
+    @param is_urgent: see `Database.read_for`.
+    """
+    if guard is not None and guard.confirm is not None:
+        return guard.confirm(is_urgent)
+    return barrier_of(database, is_urgent=is_urgent)

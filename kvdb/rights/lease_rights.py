@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 
 from kvdb.access.rules import Principal
 from kvdb.common.key_range import range_at
-from kvdb.common.lanes import Turns
+from kvdb.common.lanes import Lane
 from kvdb.database import Database
 from kvdb.http.tasks import Steps, Stepwise
 from kvdb.store.transaction import Operation, PutKey, Transaction
@@ -49,19 +49,21 @@ def may_use_all(principal: Principal) -> bool:
 
 @Stepwise
 def may_use(
-    database: Database, turns: Turns, principal: Principal, *leases: int
+    database: Database, lane: Lane, principal: Principal, *leases: int
 ) -> Steps[bool]:
     """
     Whether `principal` may write every key attached to `leases`, and may therefore use
     them.  Call this after a read barrier, so that the attached keys are current.
+
+    @param lane: the lane in which the keys are read.
     """
     if may_use_all(principal):
         return True
     for lease in set(leases):
         start: bytes | None = b""
         while start is not None:
-            if turns.is_over():
-                yield turns.turn()
+            if lane.is_over():
+                yield lane.turn()
             found = database.store.keys_of_lease(lease, start, 1)
             if not found:
                 break

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.internet.protocol import connectionDone
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
@@ -263,3 +264,20 @@ def test_sweeping_ends_by_time():
     while store.compact_slice(1000):
         slices += 1
     assert slices >= HERD
+
+
+@pytest.mark.parametrize("has_fast_path", [True, False])
+def test_nothing_is_read_for_a_client_that_left_at_the_barrier(
+    monkeypatch, has_fast_path
+):
+    clock = Clock()
+    database = cold_database(clock)
+    site = make_site(database, clock, RestSettings(has_fast_path=has_fast_path))
+    database.hold = True
+    (leaving, _), (_, staying) = (ask(site, b"GET /%d" % key + END) for key in (1, 2))
+    leaving.connectionLost(connectionDone)
+    calls = slow_down(monkeypatch, clock, Store, "get")
+    for barrier in database.held:
+        barrier.callback(None)
+    assert is_ok(staying)
+    assert [key for _, key, _ in calls] == [b"/2"]

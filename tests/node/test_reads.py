@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
+import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.database import Unavailable
 from kvdb.node import reads
-from kvdb.node.reads import ASK_AGAIN_AFTER, MAX_ROUNDS, Reads
+from kvdb.node.reads import ASK_AGAIN_AFTER, MAX_ROUNDS, ReaderKind, Reads
 from kvdb.raft.messages import ReadState
 
 
@@ -188,3 +191,42 @@ def test_each_round_waits_for_its_own_index():
         reads.confirm(ReadState(index, contexts[-1]))
     reads.applied_to(5)
     assert [one.called for one in readers.values()] == [True, False]
+
+
+def confirm_all(reads):
+    reads.ask(0, lambda context: reads.confirm(ReadState(1, context)))
+
+
+@pytest.mark.parametrize(("flood", "kind"), list(permutations(ReaderKind, 2))[2:])
+def test_no_kind_of_read_waits_behind_another(monkeypatch, flood, kind):
+    monkeypatch.setattr("kvdb.node.reads.MAX_WAITING", 100)
+    reads, other = Reads(1, 5.0), Deferred()
+    for _ in range(100):
+        reads.submit(0, Deferred(), flood)
+    confirm_all(reads)
+    reads.submit(0, other, kind)
+    confirm_all(reads)
+    assert not reads.applied_to(1, lambda: True)
+    assert other.called
+
+
+def test_reads_are_released_as_fast_as_they_arrive():
+    reads = Reads(1, 5.0)
+    for _ in range(50):
+        for _ in range(200):
+            reads.submit(0, Deferred())
+        confirm_all(reads)
+        reads.applied_to(1, lambda: True)
+        assert len(reads) < 200
+
+
+def test_a_flood_of_renewals_does_not_starve_a_burst_of_reads():
+    reads, burst = Reads(1, 5.0), [Deferred() for _ in range(1000)]
+    for read in burst:
+        reads.submit(0, read)
+    for _ in range(12):
+        for _ in range(100):
+            reads.submit(0, Deferred(), ReaderKind.URGENT)
+        confirm_all(reads)
+        reads.applied_to(1, lambda: True)
+    assert burst[-1].called

@@ -10,9 +10,11 @@ from kvdb.access.guard import Guard
 from kvdb.access.rules import Access, Principal, User
 from kvdb.access.secrets import Hashed, parse_hashed
 from kvdb.common.key_range import with_prefix
+from kvdb.common.lanes import Lane, Turns
 from kvdb.database import NoLeader, OutcomeUnknown
 from kvdb.health import Condition
 from kvdb.node import leader_calls
+from kvdb.node.reads import ReaderKind, Reads
 from kvdb.queries.renewal_codec import CredentialKind, decode_request
 from kvdb.raft.messages import MessageType
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
@@ -280,3 +282,46 @@ def test_only_a_call_that_was_sent_has_an_unknown_outcome(lagging):
         cluster.result(sent)
     with pytest.raises(NoLeader):
         cluster.result(unsent)
+
+
+@pytest.mark.parametrize("api", ["http", "etcd"])
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_a_renewal_waits_behind_no_other_work(lagging, monkeypatch, api, is_forwarded):
+    lagging.enable_accounts()
+    if not is_forwarded:
+        lagging.slow = lagging.leader
+        lagging.lost.clear()
+    full = [
+        lane
+        for turns in (served.site.turns for served in lagging.served.values())
+        for lane in (turns, turns.requests, turns.reads)
+    ]
+    for kind in (Lane, Turns):
+        monkeypatch.setattr(kind, "is_over", lambda lane: lane in full)
+    monkeypatch.setattr(Lane, "wait", lambda *_: None)
+    starve_ordinary_reads(monkeypatch)
+    before = lagging.renewed_index()
+    if api == "http":
+        assert (lagging.post(basic("bo")), lagging.post(basic("al"))) == (403, 200)
+    else:
+        assert "permission denied" in lagging.keep_alive(lagging.token("bo"))
+        assert f'"{TTL}"' in lagging.keep_alive(lagging.token("al"))
+    assert lagging.renewed_index() > before
+
+
+def test_probes_wait_behind_no_reads_of_clients(lagging, monkeypatch):
+    starve_ordinary_reads(monkeypatch)
+    lagging.cluster.run(15)
+    talk = Conversation(lagging.served[lagging.leader].site)
+    talk.say(b"GET /health HTTP/1.1\r\nHost: node\r\n\r\n")
+    assert '"health":"true"' in lagging.text_of(talk)
+
+
+def starve_ordinary_reads(monkeypatch):
+    submit = Reads.submit
+
+    def submit_if_urgent(reads, now, caller, kind):
+        if kind is not ReaderKind.ORDINARY:
+            submit(reads, now, caller, kind)
+
+    monkeypatch.setattr(Reads, "submit", submit_if_urgent)

@@ -243,7 +243,9 @@ class KeepAlive:
         if self._backend.permissions.is_open:
             self._renewals.renew(lease, self)
         else:
-            allowed = self._backend.linearize(self._caller, [ANY_ROLE], lease)
+            allowed = self._backend.linearize(
+                self._caller, [ANY_ROLE], lease, is_renewal=True
+            )
             allowed.addCallback(lambda _: self._renewals.renew(lease, self))
             allowed.addErrback(self.failed)
 

@@ -13,6 +13,7 @@ Rules:
 from __future__ import annotations
 
 import hashlib
+from functools import partial
 from typing import Any, Final
 
 from kvdb.access.rights import reads
@@ -191,7 +192,7 @@ def renew(context: Context, request: ApiRequest) -> Steps[Response]:
     """Serve `POST /_/leases/ID`: renew the lease, which restarts its time to live."""
     check_query(request.args, ())
     lease_id = _id_in(request)
-    yield from check_leases.steps(context, request, lease_id)
+    yield from check_leases.steps(context, request, lease_id, is_renewal=True)
     outcome: Outcome = yield context.write(RenewLease(lease_id))
     lease = context.database.store.leases.by_id.get(lease_id)
     if outcome.status is not OutcomeStatus.DONE or lease is None:
@@ -225,18 +226,26 @@ def end(context: Context, request: ApiRequest) -> Steps[Response]:
 
 
 @Stepwise
-def check_leases(context: Context, request: ApiRequest, *leases: int) -> Steps[None]:
+def check_leases(
+    context: Context, request: ApiRequest, *leases: int, is_renewal: bool = False
+) -> Steps[None]:
     """
     Fail with an HTTP error, 401 or 403, unless the client may write all keys that are
     attached to the leases with the ids `leases`.
+
+    @param is_renewal: whether the check overtakes the other work of clients.
     """
     if not leases or may_use_all(request.principal_now() or request.principal):
         return
-    yield from context.wait(request, context.barrier(request))
+    barrier = None
+    if not request.has_passed_barrier:
+        barrier = partial(context.database.read_for, is_urgent=is_renewal)
+    yield from context.wait(request, barrier)
+    lane = context.turns.renewals if is_renewal else context.turns.reads
     checked = None
     # The check may take several turns, in which the client's roles may change.
     while (principal := request.principal) != checked:
-        checking = may_use(context.database, context.turns, principal, *leases)
+        checking = may_use(context.database, lane, principal, *leases)
         if not (yield from context.wait(request, checking)):
             raise denied(principal, LEASE_RIGHT)
         checked = principal

@@ -24,7 +24,7 @@ from urllib.parse import unquote_to_bytes
 from twisted.internet.defer import Deferred, TimeoutError
 from twisted.internet.interfaces import IReactorTime
 
-from kvdb.database import Database, DatabaseError
+from kvdb.database import Database, DatabaseError, barrier_of
 from kvdb.health import Ability, Condition, Unhealthy
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, Response, json_response
@@ -69,7 +69,8 @@ def _linearizable_read(member: Probed) -> Steps[str]:
     # A member with an alarm stays unready whatever a read shows, so it says so at once.
     if database.health.allows(Ability.READY) or not database.health.alarms():
         try:
-            yield database.read_barrier().addTimeout(HEALTH_SECONDS, member.clock)
+            barrier = barrier_of(database, is_urgent=True)
+            yield barrier.addTimeout(HEALTH_SECONDS, member.clock)
         except Unhealthy:
             pass  # its conditions are named below
         except DatabaseError as error:
