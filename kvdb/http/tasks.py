@@ -6,7 +6,8 @@ than all the rest of a read.  Under a `Task`, a generator may yield:
 
 * a function that takes a `Completion`, such as `Database.read_for`.  The task calls it
   with itself, and continues with the result or the error that it is given.  If that
-  function returns another, the task calls this one when it is cancelled;
+  function returns another, the task calls this one when it is cancelled, and goes on
+  waiting.  Otherwise a cancellation ends the wait;
 * a Deferred, for which the task waits;
 * any other value, which it gets back at once.
 

@@ -71,9 +71,13 @@ def test_cancelling_ends_the_current_wait_and_all_later_ones():
 def test_a_cancelled_generator_still_learns_the_outcome_of_its_write():
     waiting, learned = [], []
 
+    def write_for(caller):
+        waiting.append(caller)
+        return lambda: None  # a write in flight cannot be withdrawn
+
     @Stepwise
     def write():
-        learned.append((yield waiting.append))
+        learned.append((yield write_for))
 
     done = write()
     done.cancel()

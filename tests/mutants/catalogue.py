@@ -255,6 +255,27 @@ MUTANTS: Final = (
         tests="tests/http2/test_read_ahead.py",
     ),
     Mutant(
+        "overload: long commands get the window of short ones",
+        "node/writes/write_window.py",
+        "QUEUE_SECONDS, least)",
+        "QUEUE_SECONDS, SMALLEST_WINDOW)",
+        tests="tests/node/writes/test_overload.py -k long_commands",
+    ),
+    Mutant(
+        "overload: a wait for the CPU counts as base latency",
+        "node/writes/write_window.py",
+        "seconds - CPU_PER_APPLY * timed",
+        "seconds - timed",
+        tests="tests/node/writes/test_overload.py -k long_commands",
+    ),
+    Mutant(
+        "overload: one slow sync multiplies the window",
+        "node/writes/write_window.py",
+        "min(1.0, before / self._pipeline_seconds)",
+        "1.0",
+        tests="tests/node/writes/test_overload.py -k one_slow_sync",
+    ),
+    Mutant(
         "floods: the window holds no write back",
         "node/writes/proposals.py",
         "free = 0 if first is None else write_window.free(now, first.seconds)",

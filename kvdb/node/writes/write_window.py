@@ -58,11 +58,15 @@ TOLERATED_SHARE: Final = 0.25
 """The tolerated latency is this share of the time that the writes have, but at most
 `TOLERATED_SECONDS`.  A renewal may wait so long behind a flood."""
 
+CPU_PER_APPLY: Final = 4
+"""A write costs a member about this many times the CPU time of applying it.  That time
+is neither base latency nor tolerated, because a wait for the CPU is a queue."""
+
 ASSUMED_RATE: Final = 5000 * COMMAND_WORK
 """The work per second that a member expects of its cluster when a load begins."""
 
 SMALLEST_WINDOW: Final = 16 * COMMAND_WORK
-"""The work that a member may always have in flight, however slow its commits are."""
+"""The work that a member may have in flight, however slow its disks and links are."""
 
 TRICKLE_SECONDS: Final = 0.1
 """While requests pile up unread, one `SMALLEST_WINDOW` of writes is proposed in this
@@ -172,7 +176,9 @@ class WriteWindow:
         """
         self._patience = max(self._patience, seconds)
         size = min(self._rate, self._apply_rate) * self._pipeline_seconds
-        size = max(size, self._cluster_rate * QUEUE_SECONDS, SMALLEST_WINDOW)
+        # Even a few commands are a long queue if each deletes many keys.
+        least = min(SMALLEST_WINDOW, 2 * self._apply_rate * QUEUE_SECONDS)
+        size = max(size, self._cluster_rate * QUEUE_SECONDS, least)
         free = size - (self.sent - self.done)
         if free <= 0:
             if now - max(self._quiet_since, self._extra_batch_at) < self._stall_seconds:
@@ -250,7 +256,7 @@ class WriteWindow:
             is_idle = timed.work_ahead <= max(LIGHT_WORK, usual_work / 2)
         is_first = not self.latency  # a member that starts under load has no better one
         if (is_idle or is_first) and timed.in_flight <= LIGHT_BATCH_WORK:
-            self._base = seconds - timed.apply_seconds
+            self._base = seconds - CPU_PER_APPLY * timed.apply_seconds
         base = max(self._base, self.sync_seconds())
         self._base = min(base, seconds, MAX_BASE_SECONDS)
         if timed.is_limited:
@@ -265,6 +271,7 @@ class WriteWindow:
         self._cluster_rate += weight * (timed.work_ahead / seconds - self._cluster_rate)
         patience, self._patience = self._patience or math.inf, 0.0
         tolerated = min(TOLERATED_SECONDS, TOLERATED_SHARE * patience)
+        tolerated -= CPU_PER_APPLY * timed.apply_seconds
         target = max(tolerated, self._pipeline_seconds)
         size = timed.in_flight * min(target / seconds, MAX_GROWTH)
         rate = size / self._pipeline_seconds

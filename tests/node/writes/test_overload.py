@@ -379,3 +379,12 @@ def test_one_slow_sync_does_not_let_a_flood_into_the_log():
     for _ in range(100):
         member.run(STEP, 2000)
         assert len(member.log) < 2.5 * member.rate
+
+
+def test_a_few_long_commands_are_a_queue_and_fill_the_window():
+    window = WriteWindow()
+    window.proposed(0.0, COMMAND_WORK)
+    window.applied(1.0, 5 * COMMAND_WORK, 0.5)
+    window.done = COMMAND_WORK
+    window.applied(1.2, COMMAND_WORK, 0.1)
+    assert 0 < window.free(1.2, TIMEOUT) <= 2 * COMMAND_WORK
