@@ -125,5 +125,8 @@ def proxy_for(cluster: HttpCluster, kind: str) -> Iterator[str]:
 
 
 def count_downs(log: str) -> int:
-    """How often a proxy's log says that it took a member out of service."""
-    return log.count("is DOWN, reason") + log.count("server temporarily disabled")
+    """
+    How often a proxy's log says that it took a member out of service.  A member that
+    nginx avoids still serves as a backup, so only the lack of any member counts.
+    """
+    return log.count("is DOWN, reason") + log.count("no live upstreams")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import re
 import shutil
 import signal
 import socket
@@ -19,12 +18,12 @@ import grpc
 import pytest
 from attrs import define
 
+from benchmarks.proxies import HAPROXY, configuration
 from kvdb.client import TLS, Unavailable
 from kvdb.client.sync import Client
 from kvdb.etcd.messages import PutRequest, WatchCreateRequest, WatchRequest
 from tests.client.network.transports import connect, over_all_transports
 from tests.dashboard.browser import chromium, open_page
-from tests.support import ROOT
 from tests.support.certificates import Authority
 from tests.support.grpc_methods import method
 from tests.support.processes import (
@@ -56,16 +55,6 @@ http {{
 }}
 """
 """What surrounds the configuration: as Debian has it, for any user."""
-
-HAPROXY = """
-defaults
-    mode http
-    timeout connect 5000
-    timeout client 50000
-    timeout server 50000
-
-{page}
-"""
 
 
 @define
@@ -100,24 +89,6 @@ class Proxy:
         root = Path(self.authority.path).read_bytes()
         credentials = grpc.ssl_channel_credentials(root)
         return grpc.secure_channel(f"127.0.0.1:{self.port}", credentials)
-
-
-def configuration(kind: str, members: list[int], port: int, pair: str, ca: str) -> str:
-    """The block of the page, with the addresses and files of this test."""
-    page = (ROOT / "docs/guides/proxies.md").read_text()
-    found = re.findall(rf"^```{kind}\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
-    assert len(found) == 1
-    text = str(found[0])
-    replaced = {f"10.0.0.{n}:12380": f"127.0.0.1:{p}" for n, p in enumerate(members, 1)}
-    replaced |= {
-        "listen 443 ": f"listen 127.0.0.1:{port} ",
-        "bind :443 ": f"bind 127.0.0.1:{port} ",
-        f"/etc/ssl/{NAME}": pair,
-        "/etc/ssl/kvdb-ca.crt": ca,
-    }
-    for old, new in replaced.items():
-        text = text.replace(old, new)
-    return text
 
 
 @pytest.fixture(scope="module")
@@ -408,3 +379,22 @@ def test_haproxy_leaves_a_member_that_hangs(
             follower.signal(signal.SIGCONT)
         up = f"kvdb/m{follower.number} is UP"
         until(lambda: up in proxy.log.read_text(), "the member is back in service")
+
+
+@pytest.mark.parametrize("proxy", ["nginx"], indirect=True)
+def test_refusals_do_not_outlast_their_cause(
+    proxy: Proxy, cluster: LocalCluster
+) -> None:
+    nodes = list(cluster.nodes.values())
+    for node in nodes[1:]:
+        node.kill()
+    try:
+        until(lambda: proxy.ask("GET", "/_/ready").status != 200, "the leader is lost")
+        assert {proxy.ask("GET", "/_/ready").status for _ in range(6)} == {503}
+    finally:
+        for node in nodes[1:]:
+            node.start()
+        for node in nodes:
+            node.wait_ready()
+    assert proxy.ask("PUT", "/again", b"v").status == 204
+    assert "no live upstreams" not in proxy.log.read_text()
