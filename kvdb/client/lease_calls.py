@@ -77,22 +77,26 @@ class LeaseCalls:
     ) -> int:
         """
         Renew a lease, and wait up to `seconds` for a member's response.  If that takes
-        longer than `patience` seconds, later requests go to another member.
+        longer than `patience` seconds, later requests go to another member, unless this
+        one responds after all.
         """
         calls = self._calls.within(seconds, seconds, Urgency.HOLDER)
         silent = self._reactor.callLater(
             patience, calls.failed, calls.endpoints.current
         )
         try:
-            return await self._renew(calls, lease)
+            response = await calls.call(_renewal(lease))
+            if not silent.active():
+                # In a flood, only this member's connection may be open, and a new one
+                # can take longer than the lease lasts.
+                calls.endpoints.recovered(response.endpoint)
+            return model.lease_of(_json(response), response.endpoint).ttl
         finally:
             if silent.active():
                 silent.cancel()
 
     async def _renew(self, calls: Calls, lease: str) -> int:
-        response = await calls.call(
-            HTTPRequest("POST", f"/_/leases/{lease}", b"", _JSON)
-        )
+        response = await calls.call(_renewal(lease))
         return model.lease_of(_json(response), response.endpoint).ttl
 
     async def end_lease(self, lease: str) -> None:
@@ -193,6 +197,10 @@ class LeaseCalls:
 
 _PAGE = 1000
 _JSON = {"Content-Type": "application/json"}
+
+
+def _renewal(lease: str) -> HTTPRequest:
+    return HTTPRequest("POST", f"/_/leases/{lease}", b"", _JSON)
 
 
 def _ttl(ttl: int) -> int:

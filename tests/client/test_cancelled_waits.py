@@ -249,3 +249,12 @@ def test_a_contender_does_not_wait_for_a_silent_member(cluster):
     cluster.members[1].freeze()
     cluster.run(holder.release())
     assert cluster.run(waiting, 5)
+
+
+def test_a_client_returns_to_the_member_whose_slow_renewal_succeeds(cluster):
+    client = cluster.client()
+    cluster.run(client.kept_lease(9).__aenter__())
+    cluster.members[1].latency = 0.75
+    cluster.members[2].latency = cluster.members[3].latency = 100
+    cluster.advance(4.8)
+    cluster.run(client.put("/k", ""), 2)
