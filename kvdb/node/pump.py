@@ -57,6 +57,7 @@ from kvdb.node.storage.log_writer import LogWriter
 from kvdb.node.writes.batching import Batching
 from kvdb.node.writes.forwarded_proposals import ForwardedProposals
 from kvdb.node.writes.proposals import Proposals
+from kvdb.node.writes.store_lag import StoreLag
 from kvdb.node.writes.write_admission import WriteAdmission
 from kvdb.node.writes.write_gate import WriteGate
 from kvdb.node.writes.write_kinds import is_release
@@ -183,6 +184,7 @@ class Pump:
     error: BaseException | None = None
     _last_leader: int = NO_NODE
     _overdue_reads: OverdueReads = field(init=False)
+    _store_lag: StoreLag = field(init=False, factory=StoreLag)
     _handlers: Handlers = field(init=False)
     _observers: Sequence[RaftObserver] = field(init=False, default=())
     _on_applied: Sequence[Callable[[Sequence[Entry], int], None]] = field(init=False)
@@ -567,7 +569,13 @@ class Pump:
             return
         if self.raft.leading:
             last_index = core.log.last_index()
-            self.forwarded.offer(self._propose)
+            if self.forwarded.size_bytes and not self._store_lag.delays(
+                self.clock.seconds(),
+                core.log.committed,
+                self.store.applied_index,
+                self.writer.sync_seconds,
+            ):
+                self.forwarded.offer(self._propose)
             self.proposals.offer(self._propose, core.term)
             if core.log.last_index() > last_index:
                 self.batching.proposed(core.log.last_index())

@@ -276,6 +276,13 @@ MUTANTS: Final = (
         tests="tests/node/writes/test_overload.py -k one_slow_sync",
     ),
     Mutant(
+        "overload: followers outrun the store of their leader",
+        "node/writes/store_lag.py",
+        "return excess > 0",
+        "return False",
+        tests="tests/simulation/test_steady_loads.py -k outrun",
+    ),
+    Mutant(
         "floods: the window holds no write back",
         "node/writes/proposals.py",
         "free = 0 if first is None else write_window.free(now, first.seconds)",

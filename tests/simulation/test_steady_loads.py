@@ -40,7 +40,7 @@ class Load:
         """Send puts at `rate`, and return the longest latency."""
         random = Random(1)
         for number in range(int(rate * SECONDS)):
-            put = Put(b"/%d" % (number % 50), bytes(1000))
+            put = Put(b"/%d" % number, bytes(1000))
             # Bunches share an entry, which makes the simulation much quicker.
             at = round(number / rate * 20) / 20
             self.time.after(at, self.write, random.choice(self.members), put)
@@ -127,3 +127,16 @@ def test_a_flood_on_a_thin_link_keeps_the_log_short(bottleneck):
     # The first window assumes a fast cluster, and takes a few seconds to drain.
     assert max(load.latencies[RenewLease]) < 3
     assert max(load.latencies[RenewLease][4:]) < 1.5
+
+
+def test_followers_do_not_outrun_the_store_of_their_leader():
+    load = Load()
+    load.members = load.followers
+    for member, rate in zip(
+        (load.leader, *load.followers), (100, 200, 200), strict=True
+    ):
+        member.reactor.blocks, member.read_seconds = True, 1 / rate
+    for second in range(SECONDS):
+        load.time.after(second, load.write, load.leader, RenewLease(1))
+    load.run(RATE)
+    assert max(load.latencies[RenewLease]) < 3
