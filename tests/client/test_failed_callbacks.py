@@ -39,7 +39,9 @@ class Program:
         else:
             self.client.put(f"/m/{name}", value)
         self.cluster.advance(60)
-        [change] = self.changes[calls:]
+        change, *alone = self.changes[calls:]
+        is_repeated = fails and change.keys != {name}
+        assert [one.keys for one in alone] == ([{name}] if is_repeated else [])
         return change
 
 
@@ -115,3 +117,33 @@ def test_an_asyncio_callback_gets_its_keys_again(error):
                 assert await changes.get() == {"a", "b"}
 
     asyncio.run(story())
+
+
+def test_a_key_that_keeps_failing_blocks_no_other():
+    cluster, accepted, failing = sync_testing.FakeCluster(), [], set()
+
+    def on_change(change):
+        if change.keys & failing:
+            raise OSError("cannot apply the change")
+        accepted.append((change.keys, dict(change.before)))
+
+    def put(name, value):
+        client.put(f"/m/{name}", str(value))
+        cluster.advance(1)
+
+    client = cluster.client()
+    put("a", 0)
+    client.watched_mapping("/m/", decode=int, on_change=on_change).start()
+    cluster.advance(1)
+    failing.update("an")
+    for value, name in enumerate("anbb", 1):
+        put(name, value)
+    assert [keys for keys, _ in accepted] == [{"a"}, {"b"}, {"b"}]
+    failing.remove("n")
+    put("n", 2)
+    assert accepted.pop() == ({"n"}, {"a": 1, "b": 4})
+    failing.clear()
+    put("c", 5)
+    put("c", 6)
+    assert accepted[3] == ({"a", "c"}, {"a": 0, "b": 4, "n": 2})
+    assert accepted[4][0] == {"c"}

@@ -12,7 +12,8 @@ Rules:
 * while the decoder or the callback is busy, changes are merged instead of queued.  So a
   slow function skips values that are out of date, and needs no growing buffer;
 * a call of the callback that raises may have applied any part of its change, so that
-  change is merged into the next one;
+  change is merged into the next one.  If that call raises too, the next change is
+  reported alone, so that one key cannot block all others;
 * receiving a change does not make the mapping current: the change may wait for the
   decoder, or may have waited in the network.  `staleness` counts both;
 * another cluster may have other values at the same revisions.  So the mapping lists the
@@ -125,8 +126,9 @@ class Change(Generic[T]):
     What the change callback of a watched mapping receives: the effect of one or more
     whole revisions.
 
-    @ivar before: the contents that the last call without an exception received; empty
-        if there was none.
+    @ivar before: the earlier contents; empty in the first call.  A key that is
+        repeated after an exception has its value from the last call that contained it
+        and returned.
     @ivar after: the new contents.
     @ivar keys: the keys that were written or deleted between `before` and `after`.
     """
@@ -472,14 +474,25 @@ class WatchedMapping(Service, SnapshotReader[T]):
             await self._changed.wait()
             self._changed = Flag(self._context.reactor)
             keys, self._unreported = frozenset(self._unreported), set()
-            change = Change(self._reported, self.snapshot(), keys)
+            new = change = Change(self._reported, self.snapshot(), keys)
             if self._unfinished is not None:
-                change = _merged(self._unfinished, change)
+                change = _merged(self._unfinished, new)
             self._reported, self._unfinished = change.after, change
-            if await self._context.call_logged(
-                "the callback of a watched mapping", partial(self._on_change, change)
-            ):
+            if await self._call_back(change):
                 self._unfinished = None
+            elif keys and (pending := change.keys - keys):
+                before = _reverted(new.before, change.before, keys)
+                if await self._call_back(Change(before, new.after, keys)):
+                    accepted = _reverted(new.after, change.before, pending)
+                    accepted.revision = change.before.revision
+                    self._unfinished = Change(accepted, new.after, pending)
+
+    async def _call_back(self, change: Change[T]) -> bool:
+        """Call the change callback, and return whether it has returned."""
+        assert self._on_change is not None, "only then are changes reported"
+        return await self._context.call_logged(
+            "the callback of a watched mapping", partial(self._on_change, change)
+        )
 
 
 def _has_key(snapshot: Snapshot[T], name: str) -> bool:
@@ -497,6 +510,20 @@ def _merged(failed: Change[T], following: Change[T]) -> Change[T]:
         if _has_key(failed.before, name) or _has_key(failed.after, name)
     }
     return Change(failed.before, following.after, following.keys | repeated)
+
+
+def _reverted(
+    newer: Snapshot[T], older: Snapshot[T], names: frozenset[str]
+) -> Snapshot[T]:
+    """Return `newer`, but with the keys `names` as they are in `older`."""
+
+    def revert(new: Mapping[str, Any], old: Mapping[str, Any]) -> Mapping[str, Any]:
+        assert isinstance(new, LayeredMapping), "`_publish` has made the snapshot"
+        kept = {name: old[name] for name in names if name in old}
+        return new.changed(kept, names - kept.keys())
+
+    values, errors = revert(newer._values, older), revert(newer.errors, older.errors)
+    return Snapshot(newer.revision, values, errors)
 
 
 def _decode_all(
