@@ -112,6 +112,7 @@ class Lock:
         self._name = name.decode(errors="backslashreplace")
         self._state: _State = "never acquired"
         self._is_used = False
+        self._has_contended = False
 
     def __repr__(self) -> str:
         is_lost = self._state == "held" and self.lease.is_lost
@@ -161,6 +162,7 @@ class Lock:
                 " client.lock() for each holder"
             )
         self._state, is_acquired = "waiting", False
+        self._has_contended = True
         leased = new_leased_key(self.lease)
         try:
             is_acquired = await self._wait(leased, timeout, deadline)
@@ -296,12 +298,14 @@ class Lock:
         """
         Change the value of this contender's key, for example the leader's address.
 
-        @raise LeaseLost: the lock is not held any more.
-        @raise RuntimeError: the lock was never acquired.
+        @raise LeaseLost: the lock is not held any more, or the attempt has failed.
+        @raise RuntimeError: there was no attempt to acquire the lock.
         """
         self._is_used = True
-        if not self.key:
+        if not self._has_contended:
             raise RuntimeError(self._not_held())
+        if not (self.key and self.lease.id):  # a single attempt has found it taken
+            raise LeaseLost(self._not_held())
         done = await self._client.txn(
             [
                 Compare(self.key, create_revision=self.revision),

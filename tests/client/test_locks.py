@@ -311,3 +311,16 @@ def test_a_program_can_simulate_a_loss_by_setting_is_lost(cluster, client):
     assert not lock.is_held
     with pytest.raises(LeaseLost):
         cluster.run(lock.release())
+
+
+@pytest.mark.parametrize("has_held", [False, True])
+def test_proclaim_after_a_failed_single_attempt_reports_a_loss(has_held):
+    cluster = FakeCluster()
+    leader, loser = (cluster.client().elect("/e", "") for _ in range(2))
+    if has_held:
+        cluster.run(loser.acquire())
+        cluster.run(loser.release())
+    cluster.run(leader.acquire())
+    assert not cluster.run(loser.acquire(timeout=0))
+    with pytest.raises(LeaseLost):
+        cluster.run(loser.proclaim("x"))
