@@ -34,10 +34,16 @@ from kvdb.transfer.formats.detection import (
     Format,
     detect_format,
     is_backup,
+    may_be_large,
     unknown_format_hint,
 )
 from kvdb.transfer.formats.directory import is_skipped_file, read_directory
-from kvdb.transfer.formats.entries import InvalidInput, Located, read_document
+from kvdb.transfer.formats.entries import (
+    MAX_DOCUMENT_BYTES,
+    InvalidInput,
+    Located,
+    read_document,
+)
 from kvdb.transfer.formats.env_file import read_env
 from kvdb.transfer.importer import Named
 from kvdb.transfer.key_source import KeySource, in_pages
@@ -86,7 +92,7 @@ def find_stored(
     name = "standard input" if source == "-" else printable(source)
     try:
         if source == "-":
-            file, location = _spooled(standard_input, cleanup)
+            file, location = _spooled(standard_input, source, kind, cleanup)
         elif kind in (None, Format.BACKUP) and is_continuous(source):
             return Stored(name, source, Format.BACKUP)
         elif os.path.isdir(source) and (found := _directory_format(source, kind)):
@@ -94,7 +100,7 @@ def find_stored(
         else:
             file, location = cleanup.enter_context(open(source, "rb")), source
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                file, location = _spooled(file, cleanup)
+                file, location = _spooled(file, source, kind, cleanup)
         start = file.read(DETECTION_BYTES)
         file.seek(0)
     except FileNotFoundError:
@@ -130,13 +136,34 @@ def _directory_format(path: str, kind: Format | None) -> Format | None:
     return Format.BACKUP if has_only_backups(Path(path)) else Format.DIRECTORY
 
 
-def _spooled(stream: Readable, cleanup: ExitStack) -> tuple[BinaryIO, str]:
+def _spooled(
+    stream: Readable, source: str, kind: Format | None, cleanup: ExitStack
+) -> tuple[BinaryIO, str]:
     """
     Copy a pipe to a temporary file, because readers seek, and return the file and a
     path to it.  The file has no name, so nothing remains of it even after a kill.
+
+    The copy is cut short if its reader will refuse its format or its size anyway.
+
+    @raise Refused: the copy would take more than half of the free space.
     """
     file = cleanup.enter_context(tempfile.TemporaryFile())
-    shutil.copyfileobj(stream, file)
+    directory, data = tempfile.gettempdir(), stream.read(DETECTION_BYTES)
+    kind = kind or detect_format(source, data)
+    is_limited = not may_be_large(kind, data)
+    while data:
+        file.write(data)
+        if kind in (None, Format.DIRECTORY):
+            break
+        if is_limited and file.tell() > MAX_DOCUMENT_BYTES:
+            break
+        if file.tell() > shutil.disk_usage(directory).free:
+            raise Refused(
+                f"the input has more than {file.tell() >> 20} MiB, which is half of the"
+                f" free space in {printable(directory)}",
+                hint="Import a regular file, or set TMPDIR to a larger disk.",
+            )
+        data = stream.read(DETECTION_BYTES)
     file.seek(0)
     return file, f"/dev/fd/{file.fileno()}"
 

@@ -29,6 +29,7 @@ from kvdb.cli.runtime.options import (
     read_secret,
 )
 from kvdb.cli.runtime.session import Job, Session
+from kvdb.cli.runtime.signals import exiting_at_signals
 from kvdb.cli.runtime.source_options import hash_option
 from kvdb.client.network.addresses import endpoint_url
 from kvdb.client.network.on_reactor import ReactorTransport
@@ -188,7 +189,8 @@ def import_keys(
 
         async def read_file(session: Session) -> int:
             with ExitStack() as cleanup:
-                stored = find_stored(source, kind, session.input, cleanup)
+                with exiting_at_signals():  # a pipe or a device blocks the reactor
+                    stored = find_stored(source, kind, session.input, cleanup)
                 # An empty --dest-prefix alone may be an unset variable of a script.
                 is_explicit = prefix is not None or bool(dest_prefix)
                 if delete and not is_explicit and stored.kind is not Format.ETCD:

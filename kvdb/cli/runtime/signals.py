@@ -4,7 +4,9 @@ The signals that a command handles, and their exit statuses.
 
 from __future__ import annotations
 
+import os
 import signal
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
@@ -14,6 +16,18 @@ ENDING_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SI
 
 USER_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2)
 """The signals whose meaning each program defines, such as to reopen its log."""
+
+PASSED_SIGNALS: Final = (
+    *USER_SIGNALS,
+    *(signal.SIGWINCH, signal.SIGALRM, signal.SIGVTALRM, signal.SIGPROF),
+    *(signal.SIGURG, signal.SIGIO),
+    *(
+        (signal.SIGPWR, *range(signal.SIGRTMIN, signal.SIGRTMAX + 1))
+        if sys.platform == "linux"
+        else ()
+    ),
+)
+"""The signals that mean nothing to `kvdbctl`, and that it passes on to its child."""
 
 
 @contextmanager
@@ -35,6 +49,21 @@ def handle_signals(handler: Callable[[int, Any], None]) -> None:
     for number in ENDING_SIGNALS:
         # Shells start background jobs with SIGINT ignored, and nohup ignores SIGHUP.
         if signal.getsignal(number) is not signal.SIG_IGN:
+            signal.signal(number, handler)
+
+
+@contextmanager
+def exiting_at_signals() -> Iterator[None]:
+    """
+    Exit at once at any of the `ENDING_SIGNALS` during the block, which may block the
+    process, and must leave nothing to clean up.
+    """
+    handlers = {number: signal.getsignal(number) for number in ENDING_SIGNALS}
+    handle_signals(lambda number, _: os._exit(status_of(number)))
+    try:
+        yield
+    finally:
+        for number, handler in handlers.items():
             signal.signal(number, handler)
 
 

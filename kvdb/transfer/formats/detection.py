@@ -121,6 +121,14 @@ def is_backup(path: str, start: bytes) -> bool:
     return start.startswith((BACKUP_MAGIC, AGE_MAGIC)) or start[16:20] == _BOLT_MAGIC
 
 
+def may_be_large(kind: Format | None, start: bytes) -> bool:
+    """Whether a file of `kind` that begins with `start` can be valid at any size."""
+    if kind in (Format.BACKUP, Format.ETCD):
+        # Any binary file is taken for etcd's, whose first page may be damaged.
+        return start.startswith((BACKUP_MAGIC, AGE_MAGIC)) or _BOLT_MAGIC in start
+    return kind is Format.JSON_LINES
+
+
 def unknown_format_hint(start: bytes) -> str:
     """Say how to import a file that begins with `start`, and has no known format."""
     text = start.decode(marked_encoding(start) or "UTF-8", "replace")
