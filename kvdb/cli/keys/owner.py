@@ -49,7 +49,10 @@ async def owner(session: Session, name: str) -> None:
     if first.entries:
         await _show_queue(session, root, first.revision)
     elif not contenders:
-        session.note(f"{escaped(raw)} has no contenders and no jobs")
+        text, bare = f"{escaped(raw)} has no contenders and no jobs", raw.rstrip(b"/")
+        if bare and bare != raw:
+            text += f". A final slash is part of a name: try {escaped(bare)}"
+        session.note(text)
     _show(session, [(one, one.lease, one.value) for one in contenders.values()])
 
 

@@ -75,3 +75,9 @@ def test_only_a_client_without_endpoints_reads_the_variable(kvdb_member, monkeyp
     for endpoints, value in ((None, b"me"), (kvdb_member.url, b"")):
         with sync.Client(endpoints) as client, client.lock("/l"):
             assert client.owner("/l").value == value
+
+
+def test_a_final_slash_points_to_the_name_without_it(shell):
+    shell.cluster.run(shell.cluster.client().lock("/l").acquire())
+    assert shell.run("owner", "/l/") == (0, b"")
+    assert shell.error.endswith("try /l\n")
