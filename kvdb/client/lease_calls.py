@@ -17,7 +17,7 @@ from kvdb.client import lazy_model as model
 from kvdb.client.listing import Listing
 from kvdb.client.network.addresses import query
 from kvdb.client.network.back_off import Urgency
-from kvdb.client.network.calls import Calls
+from kvdb.client.network.calls import Attempts, Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.late_imports import late_imports
@@ -80,17 +80,25 @@ class LeaseCalls:
         longer than `patience` seconds, later requests go to another member, unless this
         one responds after all.
         """
+        with late_imports:
+            from twisted.internet.defer import CancelledError
+
         calls = self._calls.within(seconds, seconds, Urgency.HOLDER)
         silent = self._reactor.callLater(
             patience, calls.failed, calls.endpoints.current
         )
+        attempts = Attempts(_renewal(lease))
         try:
-            response = await calls.call(_renewal(lease))
+            response = await calls.call(attempts.request, attempts)
             if not silent.active():
                 # In a flood, only this member's connection may be open, and a new one
                 # can take longer than the lease lasts.
                 calls.endpoints.recovered(response.endpoint)
             return model.lease_of(_json(response), response.endpoint).ttl
+        except CancelledError:
+            if attempts.last:  # the renewer reports it as the cause of a lost lease
+                raise attempts.given_up() from None
+            raise
         finally:
             if silent.active():
                 silent.cancel()

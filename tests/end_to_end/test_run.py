@@ -254,3 +254,19 @@ def test_a_check_that_hangs_leaves_no_process(member, start, tmp_path, number):
     process.send_signal(number)
     finish(process)
     until(lambda: not any(map(is_alive, pids.read_text().split())), "the checks end")
+
+
+def test_the_orphans_of_killed_checks_are_reaped(member, start, tmp_path):
+    *python, code = kvdbctl_with(
+        "kvdb.cli.keys.run.health_check.CHECK_LIMIT_SECONDS", 1
+    )
+    # A subreaper inherits orphans as process 1 does, and needs no privilege.
+    adopt = "import ctypes; ctypes.CDLL(None).prctl(36, 1, 0, 0, 0); "
+    check = "sleep 60 & echo $! >>orphans; wait"
+    words = "--register", "/s=1", "--check", check, "--", "sleep", "100"
+    (orphans := tmp_path / "orphans").touch()
+    process = start(*words, program=(*python, adopt + code))
+    until(orphans.read_text, "a check runs")
+    orphan = int(orphans.read_text().split()[0])
+    until(lambda: not process_states(orphan), "the orphan is reaped")
+    assert process.poll() is None

@@ -7,6 +7,7 @@ before that.
 
 from __future__ import annotations
 
+import math
 import os
 import shutil
 from collections.abc import AsyncIterator
@@ -26,8 +27,15 @@ from kvdb.cli.runtime.options import (
 )
 from kvdb.cli.runtime.session import Job, Session
 from kvdb.cli.runtime.signals import surviving_user_signals
+from kvdb.cli.runtime.wrapping import WrapperCommand
 from kvdb.client.arguments import LOCK_SECONDS
-from kvdb.client.errors import ClientError, LeaseLost
+from kvdb.client.errors import (
+    ClientError,
+    LeaseLost,
+    NotTrusted,
+    OutcomeUnknown,
+    Unavailable,
+)
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
@@ -55,6 +63,9 @@ HOLDER_SECONDS: Final = 1.0
 CHECK_SECONDS: Final = 30.0
 """Seconds between later searches for ordinary keys, each of which lists all waiters."""
 
+REQUEUE_SECONDS: Final = 1.0
+"""Seconds before a contender that an outage has interrupted queues again."""
+
 _TTL = click.option(
     "--ttl",
     type=Count(1, MAX_TTL),
@@ -65,7 +76,7 @@ _TTL = click.option(
 )
 
 
-@click.command("lock", cls=Command)
+@click.command("lock", cls=WrapperCommand)
 @click.argument("name")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @_TTL
@@ -85,8 +96,8 @@ def lock(
 
     The environment of COMMAND has KVDB_LOCK_REVISION, which is higher than that of all
     earlier owners, KVDB_LOCK_KEY and KVDB_LOCK_LEASE.  If the lock is lost, COMMAND
-    and all that it started get SIGTERM, then SIGKILL.  SIGUSR1 and SIGUSR2 are passed
-    on to COMMAND.
+    and all that it started get SIGTERM, then SIGKILL.  Signals such as SIGUSR1 and
+    SIGWINCH are passed on to COMMAND.
 
     The lock's value is this host's name and process id, which `kvdbctl owner` shows.
     """
@@ -162,14 +173,38 @@ async def _held(
 
 async def _acquire(session: Session, wanted: Lock, seconds: float | None) -> bool:
     """Wait for a lock for at most `seconds`, and return whether it was acquired."""
-    if seconds is None:
-        return await wanted.acquire()
+    now = session.reactor.seconds
+    deadline = math.inf if seconds is None else now() + seconds
     # A first attempt has the whole `--timeout`, so that it gets past a hung member.
-    deadline = session.reactor.seconds() + seconds
-    if await wanted.acquire(timeout=0):
+    if seconds is not None and await wanted.acquire(timeout=0):
         return True
-    left = deadline - session.reactor.seconds()
-    return left > 0 and await wanted.acquire(timeout=left)
+    outage: ClientError | None = None
+    while (left := deadline - now()) > 0:
+        earlier_place = wanted.revision
+        try:
+            return await wanted.acquire(timeout=None if seconds is None else left)
+        except ClientError as error:
+            # An outage stops the holder, so its standbys must stay to take over.
+            if not (wanted.revision and _is_outage(error, wanted)):
+                raise
+            if outage is None or wanted.revision != earlier_place:
+                outage = error
+                session.note("the cluster did not respond in time: queueing again")
+        await session.sleep(max(0.0, min(REQUEUE_SECONDS, deadline - now())))
+    if outage is not None:
+        raise outage
+    return False
+
+
+def _is_outage(error: ClientError, wanted: Lock) -> bool:
+    """Whether the wait for `wanted` has failed only for lack of a timely response."""
+    from kvdb.client.leases import leased_key
+
+    if isinstance(error, LeaseLost):
+        return leased_key(wanted.lease).renewer.is_overdue
+    return isinstance(error, Unavailable | OutcomeUnknown) and not isinstance(
+        error, NotTrusted
+    )
 
 
 async def _name_keys_ahead(session: Session, wanted: Lock, name: bytes) -> None:

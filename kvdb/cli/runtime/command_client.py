@@ -10,6 +10,7 @@ any endpoint has not refused, the command keeps retrying, and so outlasts restar
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from copy import copy
 from functools import partial
 from typing import Any, Final
 
@@ -142,3 +143,11 @@ class CommandClient(Client):
         calls = self._policy
         calls.until = calls.reactor.seconds() + calls.timeout
         return await super().members(of_leader=of_leader)
+
+
+def with_one_round(client: Client, seconds: float) -> Client:
+    """Return a view of `client` whose calls try all endpoints within `seconds`."""
+    view, calls = copy(client), client._calls
+    seconds = min(seconds, calls.timeout)
+    view._calls = calls.within(seconds, seconds / max(2, len(calls.endpoints.urls)))
+    return view

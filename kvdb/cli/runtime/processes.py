@@ -3,7 +3,7 @@ Child processes that a command such as `lock` or `run` starts.
 
 Each child leads a process group.  Signals go to that group and to the groups that its
 descendants create.  While a child runs, the signals that `kvdbctl` gets are passed on
-to it (`kvdb.cli.runtime.reactor_run`).  SIGUSR1 and SIGUSR2 ask for no stop, and go
+to it (`kvdb.cli.runtime.reactor_run`).  The `PASSED_SIGNALS` ask for no stop, and go
 to the child alone, because they would kill descendants that do not expect them.
 
 A child that is asked to stop, or that a signal ends, counts as ended only when its
@@ -13,7 +13,7 @@ A child with a `before_stop` function is a server.  SIGHUP asks it to reload, an
 treated like SIGUSR1.  A signal to stop reaches it after that function has returned, and
 no SIGKILL follows, because only the sender knows how long a shutdown may take.
 
-A child inherits the standard streams, and gets the terminal when it first needs it.
+A child inherits the open files of the caller, and gets the terminal when it needs it.
 Ctrl-Z suspends neither the child nor `kvdbctl`, which has a lease to renew.
 """
 
@@ -30,7 +30,8 @@ from typing import Any, Final, Protocol
 from attrs import define, field
 from twisted.internet.defer import Deferred
 
-from kvdb.cli.runtime.signals import USER_SIGNALS
+from kvdb.cli.runtime.signals import PASSED_SIGNALS
+from kvdb.cli.runtime.wrapping import inherited_environment
 from kvdb.common.portable import process_states
 
 SIGNALLED: Final = 128
@@ -106,6 +107,8 @@ def start_guarded(
     @param options: for `Popen`; they must give the command a group of its own.
     @raise OSError: the command cannot be started.
     """
+    if signal.getsignal(signal.SIGCHLD) is signal.SIG_IGN:
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # or exit statuses are discarded
     guard = subprocess.Popen(
         ["/bin/sh", "-c", _GUARD],
         bufsize=0,
@@ -162,8 +165,11 @@ class ChildProcess:
 
         @raise OSError: it cannot be started.
         """
-        whole = {**os.environ, **environment}
-        process, guard = start_guarded(command, env=whole, process_group=0)
+        whole = {**inherited_environment(), **environment}
+        # Python opens all of its own descriptors so that they close at the start.
+        process, guard = start_guarded(
+            command, env=whole, process_group=0, close_fds=False
+        )
         started = cls(reactor, process, guard, before_stop, groups={process.pid})
         started._take_signals()
         reactor.callLater(PROCESS_POLL_SECONDS, started._poll)
@@ -220,7 +226,7 @@ class ChildProcess:
                 os.kill(self._process.pid, number)
 
     def _take_signals(self) -> None:
-        for number in USER_SIGNALS:
+        for number in PASSED_SIGNALS:
             self._handlers[number] = signal.signal(number, self._tell)
         for number in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
             self._handlers[number] = signal.signal(number, signal.SIG_IGN)

@@ -76,6 +76,7 @@ class Renewer:
         self._is_lost = False
         self._is_reported = False  # whether the loss was logged and announced
         self._reason = ""  # given to `mark_lost`
+        self._error: BaseException | None = None  # since the last confirmed renewal
         self._expiry = math.inf  # finite only while the lease is being renewed
         self._over: IDelayedCall | None = None
         self._next_renewal: IDelayedCall | None = None
@@ -126,6 +127,15 @@ class Renewer:
         given up with `mark_lost`.
         """
         return not self.is_lost or bool(self._reason)
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the lease is lost although no member has said that it has ended."""
+        return not self.may_exist and not isinstance(self._error, NotFound)
+
+    def cause_of_expiry(self) -> str:
+        """Return a clause that says why the renewals of a lost lease have failed."""
+        return str(self._error or f"no member confirmed a renewal within {self.ttl} s")
 
     def mark_lost(self, reason: str) -> None:
         """
@@ -228,8 +238,15 @@ class Renewer:
 
     def _renewal_ended(self, outcome: object, renewal: Deferred[Any]) -> None:
         sent = self._renewals.pop(renewal, None)
-        if sent is None:
-            return  # it was cancelled
+        if sent is None:  # it was cancelled
+            if (
+                isinstance(outcome, Failure)
+                and outcome.check(ClientError)
+                and self.is_lost
+            ):
+                self._error = self._error or outcome.value
+            return
+        self._error = outcome.value if isinstance(outcome, Failure) else None
         if not isinstance(outcome, Failure):
             if not self.is_lost:  # or else the lease's users may have seen the loss
                 self._extend(sent)

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from kvdb.client import arguments
 from kvdb.client.arguments import Bytes
-from kvdb.client.errors import ClientError, Conflict, NotFound
+from kvdb.client.errors import ClientError, Conflict, LeaseLost, NotFound
 from kvdb.client.leased.tasks import Flag, is_discarded
 from kvdb.client.leases import KeptLease, leased_key
 from kvdb.client.model import KeyValue, Omitted
@@ -24,7 +24,8 @@ from kvdb.client.txn import Compare, Get, Put
 from kvdb.common.api_limits import MAX_TTL
 
 Report = Callable[[ClientError | None], None]
-"""Receives the error of each failed attempt to register, and None at each success."""
+"""Receives the error of each failed attempt to register, `LeaseLost` when the key may
+have expired, and None at each success."""
 
 
 class Registration(Service):
@@ -130,6 +131,8 @@ class Registration(Service):
                 report(None)
                 await wait_unless_lost(Flag(self._context.reactor), lease)
                 self._lease = None
+                if not lease.may_exist:
+                    report(LeaseLost(leased.renewer.cause_of_expiry()))
                 if not await leased.resume(self.key, record.create_revision):
                     return
         finally:

@@ -21,10 +21,10 @@ import click
 from click.core import ParameterSource
 
 from kvdb.cli.keys.run.variables import read_variables
-from kvdb.cli.runtime.options import Command, Count, key_argument
+from kvdb.cli.runtime.options import Count, key_argument
 from kvdb.cli.runtime.session import Job, Session, ShortJob
 from kvdb.cli.runtime.signals import surviving_user_signals
-from kvdb.cli.runtime.stale_reads import stale_option
+from kvdb.cli.runtime.wrapping import WrapperCommand, inherited_environment
 from kvdb.client.arguments import LOCK_SECONDS
 from kvdb.common.api_limits import MAX_TTL
 
@@ -40,7 +40,7 @@ def _at_most_once(
     return values[0] if values else None
 
 
-@click.command("run", cls=Command)
+@click.command("run", cls=WrapperCommand)
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.option(
     "--env",
@@ -48,7 +48,11 @@ def _at_most_once(
     metavar="PREFIX",
     help="Set a variable for each key under PREFIX.  If repeated, a later one wins.",
 )
-@stale_option
+@click.option(
+    "--stale",
+    is_flag=True,
+    help="If no majority responds, read one member's data, which may be out of date.",
+)
 @click.option(
     "--register",
     multiple=True,
@@ -148,4 +152,4 @@ def _replace_process(command: Sequence[str], variables: Mapping[str, str]) -> No
     # Python ignores these signals, and the command would inherit that.
     for number in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(number, signal.SIG_DFL)
-    os.execvpe(command[0], list(command), {**os.environ, **variables})
+    os.execvpe(command[0], list(command), {**inherited_environment(), **variables})

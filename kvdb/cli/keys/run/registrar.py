@@ -13,7 +13,7 @@ from typing import Final
 
 from kvdb.cli.keys.run.health_check import run_check
 from kvdb.cli.runtime.session import Session
-from kvdb.client.errors import ClientError
+from kvdb.client.errors import ClientError, LeaseLost
 from kvdb.client.leased.tasks import Task
 from kvdb.client.recipes.registration import (
     Registration,
@@ -62,14 +62,14 @@ class Registrar:
 
     async def _follow(self, check: str) -> None:
         """Keep the key whenever the command is healthy, until cancelled."""
-        session = self._session
+        session, has_succeeded = self._session, False
         while True:
             removing = Task(session.reactor, confirm_removal(self._registration))
             try:
-                while await run_check(session, check) is not None:
-                    await session.sleep(CHECK_PAUSE_SECONDS)
+                await self._wait_until_healthy(check, is_reported=has_succeeded)
             finally:
                 await removing.stop()
+            has_succeeded = True
             session.note(f"the check succeeds: registering {self._key}")
             keeping = Task(session.reactor, self._keep())
             try:
@@ -78,6 +78,18 @@ class Registrar:
                 await keeping.stop()
             await keeping.result()
             await session.sleep(CHECK_PAUSE_SECONDS)
+
+    async def _wait_until_healthy(self, check: str, *, is_reported: bool) -> None:
+        failures = 0
+        while (reason := await run_check(self._session, check)) is not None:
+            failures += 1
+            # A server that is starting fails its first checks, which is no news.
+            if failures == MAX_FAILED_CHECKS and not is_reported:
+                self._session.note(
+                    f"the check has not succeeded yet ({reason}), so {self._key} is not"
+                    " registered"
+                )
+            await self._session.sleep(CHECK_PAUSE_SECONDS)
 
     async def _wait_until_sick(self, check: str) -> None:
         failures = 0
@@ -96,4 +108,7 @@ class Registrar:
             self._reported.clear()
         elif type(error) not in self._reported:
             self._reported.add(type(error))
-            self._session.note(f"cannot register {self._key}, still trying: {error}")
+            what = f"cannot register {self._key}"
+            if isinstance(error, LeaseLost):
+                what = f"{self._key} may have expired"
+            self._session.note(f"{what}, still trying: {error}")

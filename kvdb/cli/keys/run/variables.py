@@ -12,13 +12,16 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 import click
 
+from kvdb.cli.keys.run.overrides import is_deliberate, other_spellings
 from kvdb.cli.runtime.session import Session
 from kvdb.cli.runtime.stale_reads import stale_reads
-from kvdb.client.errors import NotFound
+from kvdb.cli.runtime.wrapping import inherited_environment
+from kvdb.client.errors import NotFound, Unavailable
 from kvdb.common.escaping import escaped
 
 MAX_VARIABLE_BYTES: Final = 128 * 1024
@@ -32,6 +35,9 @@ MAX_ENVIRONMENT_BYTES: Final = 6 * 1024 * 1024
 The most bytes of variables that are read before the prefixes are refused.  Linux starts
 no program with more, whatever the size of its stack.
 """
+
+CURRENT_READ_SECONDS: Final = 4.0
+"""Seconds for which `run --stale` looks for a majority before it reads stale data."""
 
 
 def variable_names(path: bytes) -> list[bytes]:
@@ -51,14 +57,67 @@ async def read_variables(
     """
     Return the variables under `prefixes`, except those that are already set.
 
+    @param stale: whether to read stale data if no majority responds.
     @raise NotFound: none of the prefixes has a key.
     @raise click.ClickException: the keys cannot become an environment.
     """
+    stored = None
+    if stale:
+        from kvdb.cli.runtime.command_client import with_one_round
+
+        with suppress(Unavailable):
+            # This also moves the client to an endpoint that has a majority.
+            hurried = with_one_round(session.client, CURRENT_READ_SECONDS)
+            await anext(hurried.pages(prefixes[0], page_keys=1, keys_only=True))
+            stored = await _read_prefixes(session, prefixes, stale=False)
+    if stored is None:
+        stored = await _read_prefixes(session, prefixes, stale)
+    if not stored:
+        raise NotFound(
+            f"no key begins with {' or '.join(map(escaped, prefixes))}",
+            hint="Check the prefix of --env. Folders do not count.",
+        )
+    if empty := set(prefixes) - stored.keys():
+        session.note(f"no key begins with {' or '.join(map(escaped, sorted(empty)))}")
     variables: dict[str, str] = {}
+    for later in (stored.get(prefix, {}) for prefix in prefixes):
+        replaced = other_spellings(variables, later)
+        if replaced:
+            session.note(f"set by a later prefix: {', '.join(_described(replaced))}")
+        variables |= later | {name: later[other] for name, other in replaced.items()}
+    return _without_inherited(session, variables)
+
+
+def _described(replaced: dict[str, str]) -> list[str]:
+    return [f"{name} (as {other})" for name, other in sorted(replaced.items())]
+
+
+def _without_inherited(session: Session, variables: dict[str, str]) -> dict[str, str]:
+    """Let the inherited variables win over `variables`, and name those that do."""
+    inherited = inherited_environment()
+    overrides = {
+        name: text for name, text in inherited.items() if is_deliberate(name, text)
+    }
+    new = {name: text for name, text in variables.items() if name not in inherited}
+    replaced = other_spellings(new, overrides)
+    names = sorted(variables.keys() - new.keys())
+    names += _described(replaced)
+    if names:
+        session.note(f"already set, so not taken from kvdb: {', '.join(names)}")
+    return new | {name: overrides[other] for name, other in replaced.items()}
+
+
+async def _read_prefixes(
+    session: Session, prefixes: Sequence[bytes], stale: bool
+) -> dict[bytes, dict[str, str]]:
+    """Return the variables of each of `prefixes` that sets any."""
+    stored: dict[bytes, dict[str, str]] = {}
     sources: dict[tuple[bytes, bytes], bytes] = {}  # keys, by prefix and name
     total_bytes = 0
     with stale_reads(session, stale):
         async for prefix, key, value in _records(session, prefixes, stale):
+            if key.endswith(b"/") and not value:
+                continue  # a folder, as Consul stores it
             names = variable_names(key.removeprefix(prefix))
             total_bytes += len(names) * _validated_size(key, names[0], value)
             if total_bytes > MAX_ENVIRONMENT_BYTES:
@@ -73,17 +132,9 @@ async def read_variables(
                         f" {escaped(names[0])}: rename or delete one"
                     )
                 del names[0]  # a .env file has both spellings, and capitals sort first
+            variables = stored.setdefault(prefix, {})
             variables |= dict.fromkeys(map(os.fsdecode, names), os.fsdecode(value))
-    if not variables:
-        raise NotFound(
-            f"no key begins with {' or '.join(map(escaped, prefixes))}",
-            hint="Check the prefix of --env.",
-        )
-    if empty := set(prefixes) - {prefix for prefix, _ in sources}:
-        session.note(f"no key begins with {' or '.join(map(escaped, sorted(empty)))}")
-    if already_set := sorted(variables.keys() & os.environ.keys()):
-        session.note(f"already set, so not taken from kvdb: {', '.join(already_set)}")
-    return {name: text for name, text in variables.items() if name not in os.environ}
+    return stored
 
 
 async def _records(

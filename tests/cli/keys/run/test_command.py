@@ -9,6 +9,7 @@ from twisted.internet.task import deferLater
 
 from kvdb.cli.keys.run import registrar, variables
 from kvdb.client.client import Client
+from kvdb.database import NoLeader
 from tests.support.shell import Shell
 
 
@@ -168,3 +169,71 @@ def test_only_the_first_write_replaces_the_key_of_another(shell, monkeypatch):
     notes = shell.error
     assert shell.run("get", "/s")[1].strip() == b"successor"
     assert "is another's" in notes
+
+
+@pytest.mark.parametrize(
+    ("stored", "inherited", "expected"),
+    [
+        ("/a/db=1", "DB=2", "DB=2 db=2"),
+        ("/a/db=1", "db=", "DB= db="),
+        ("/a/DB=1", "db=2", "DB=2 db=2"),
+        ("/a/db=1", "DB=2 db=3", "DB=2 db=3"),
+        ("/a/d_b=1 /b/d-b=2", "", "D_B=2 d_b=2"),
+        ("/a/Db=1 /b/db=2", "", "DB=2 Db=2 db=2"),
+        ("/a/db=1 /b/db=2 /b/DB=3", "", "DB=3 db=2"),
+        ("/a/db=1 /a/DB=2 /b/DB=3", "", "DB=3 db=3"),
+        ("/a/user=1", "USER=2", "USER=2 user=1"),
+        ("/a/no_proxy=1", "no_proxy=2", "NO_PROXY=1 no_proxy=2"),
+        ("/a/db_port=1", "DB_PORT=tcp://x", "DB_PORT=tcp://x db_port=1"),
+        ("/a/db_port=1", "DB_PORT=2", "DB_PORT=2 db_port=2"),
+        ("/a/= /a/db/= /a/db/x=1 /a/E=", "", "DB_X=1 E="),
+    ],
+)
+def test_all_spellings_get_the_winning_value(
+    shell, monkeypatch, stored, inherited, expected
+):
+    def pairs(text):
+        return dict(word.split("=") for word in text.split())
+
+    monkeypatch.setattr(variables, "inherited_environment", lambda: pairs(inherited))
+    put(shell, pairs(stored))
+    _, given = run(shell, "--env /a/ --env /b/")
+    assert pairs(inherited) | given == pairs(expected)
+    for name, value in given.items():
+        if value in pairs(inherited).values():
+            assert f"{name} (as " in shell.error
+
+
+@pytest.mark.parametrize("cut_off", [1, 2, 3])
+def test_stale_settings_are_the_last_resort(shell, cut_off):
+    put(shell, {"/a/A": "1"})
+    for number in range(1, cut_off + 1):
+        shell.cluster.members[number].failure = NoLeader("cut off")
+    shell.cluster.members[1].freeze()
+    assert run(shell, "--env /a/ --stale") == (42, {"A": "1"})
+    assert ("possibly stale" in shell.error) == (cut_off == 3)
+
+
+def test_a_check_that_has_never_succeeded_is_reported_once(shell, monkeypatch):
+    script_checks(monkeypatch, "-" * 100)
+    run(shell, "--check x", lambda _: sleep(shell, 30))
+    [line] = shell.error.splitlines()
+    assert "has not succeeded yet (exit status 1)" in line
+
+
+@pytest.mark.parametrize(
+    ("actions", "cause"), [(("freeze", "thaw"), "no "), (("stop", "start"), "refused")]
+)
+def test_a_key_that_may_have_expired_is_reported_and_so_is_its_return(
+    shell, actions, cause
+):
+    async def program(_):
+        for action in actions:
+            for member in shell.cluster.members.values():
+                getattr(member, action)()
+            await sleep(shell, 25)
+
+    run(shell, "", program)
+    lost, back = shell.error.splitlines()
+    assert cause in lost.partition("/s may have expired, still trying: ")[2]
+    assert back == "kvdbctl: /s is registered"
