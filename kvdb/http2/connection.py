@@ -570,7 +570,7 @@ class HTTP2Connection(Protocol):
         if self._ahead.size or (self._unprocessed and self._unread.is_pile_of_reads):
             self._read_ahead(data)
             return
-        self._ahead.frames_in(data)
+        self._ahead.follow(data)
         self._dirty = True
         # For speed, the socket is not asked after a short read.
         is_long = len(data) > INPUT_PIECE_BYTES

@@ -35,6 +35,7 @@ _PIECE_OVERHEAD: Final = 128  # the memory of a piece apart from its bytes
 _PREFACE_BYTES: Final = 24
 _HEADER: Final = struct.Struct(">IxI")  # length and type, flags, stream (RFC 9113, 4.1)
 _HEADERS, _RST_STREAM, _PING, _WINDOW_UPDATE = 1, 3, 6, 8
+_Frame = tuple[int, int, int, int]  # type, stream, start and end
 
 
 @define(slots=True, eq=False)
@@ -55,26 +56,30 @@ class ReadAhead:
     _to_skip: int = _PREFACE_BYTES  # until the next frame
     _partial_header: bytes = b""
 
-    def frames_in(self, data: bytes) -> list[tuple[int, int, int, int]]:
+    def follow(self, data: bytes, frames: list[_Frame] | None = None) -> None:
         """
-        Return the type, stream, start and end of each frame whose header ends in
-        `data`.  All input must pass here in order, also if it is not kept.
+        Keep track of where frames begin.  All input must pass here in order, also if it
+        is not kept.
+
+        @param frames: receives each frame whose header ends in `data`.
         """
-        frames, earlier = [], len(self._partial_header)
+        earlier = len(self._partial_header)
         data, at = self._partial_header + data, self._to_skip
         last = len(data) - _HEADER.size
         while at <= last:
             head, number = _HEADER.unpack_from(data, at)
             start, at = at, at + _HEADER.size + (head >> 8)
-            frames.append((head & 0xFF, number, start - earlier, at - earlier))
+            if frames is not None:
+                frames.append((head & 0xFF, number, start - earlier, at - earlier))
         self._partial_header, self._to_skip = data[at:], max(0, at - len(data))
-        return frames
 
     def add(self, data: bytes, last_begun: int) -> None:
         """Keep a piece of input, and note its resets of streams after `last_begun`."""
         kept, position = b"", 0
         first_headers = None  # where other frames can be put into this piece
-        for kind, number, start, end in self.frames_in(data):
+        frames: list[_Frame] = []
+        self.follow(data, frames)
+        for kind, number, start, end in frames:
             if kind == _HEADERS and first_headers is None and start >= 0:
                 first_headers = len(kept) + start - position
             elif kind == _RST_STREAM and number > last_begun:

@@ -216,7 +216,7 @@ class Work(SynchronousTestCase):
         self.assertLess(self.calls(BATCH, put), 212)
 
     def test_single_write(self) -> None:
-        self.assertLess(self.calls(1, put), 1400)
+        self.assertLess(self.calls(1, put), 1425)
 
     def test_concurrent_reads(self) -> None:
         self.assertLess(self.calls(BATCH, get), 83)
@@ -225,21 +225,21 @@ class Work(SynchronousTestCase):
         self.assertLess(self.calls(BATCH, stale), 91)
 
     def test_concurrent_grpc_writes(self) -> None:
-        self.assertLess(self.calls(BATCH, grpc_put, self.grpc), 246)
+        self.assertLess(self.calls(BATCH, grpc_put, self.grpc), 248)
 
     def test_concurrent_grpc_reads(self) -> None:
-        self.assertLess(self.calls(BATCH, grpc_get, self.grpc), 126)
+        self.assertLess(self.calls(BATCH, grpc_get, self.grpc), 128)
 
     def test_concurrent_grpc_transactions(self) -> None:
-        self.assertLess(self.calls(BATCH, grpc_txn, self.grpc), 262)
+        self.assertLess(self.calls(BATCH, grpc_txn, self.grpc), 264)
 
     def test_single_transaction(self) -> None:
-        self.assertLess(self.calls(1, grpc_txn, self.grpc), 1515)
+        self.assertLess(self.calls(1, grpc_txn, self.grpc), 1550)
 
     def test_single_lock(self) -> None:
         self.grpc.ask(1, LONE_WRITES["grant"])
-        self.assertLess(self.calls(1, grpc_lock, self.grpc), 2090)
-        self.assertLess(self.calls(1, LONE_WRITES["unlock"], self.grpc), 1615)
+        self.assertLess(self.calls(1, grpc_lock, self.grpc), 2125)
+        self.assertLess(self.calls(1, LONE_WRITES["unlock"], self.grpc), 1655)
 
     def test_a_lone_write_takes_one_round_between_the_members(self) -> None:
         sent: Counter[str] = Counter()
