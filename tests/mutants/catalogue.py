@@ -114,7 +114,7 @@ MUTANTS: Final = (
     Mutant(
         "recipes: a mapping forgets the keys of a failed callback",
         "client/recipes/mapping.py",
-        "change = _merged(self._unfinished, change)",
+        "change = _merged(self._unfinished, new)",
         "pass",
         seed=5,
         mode="recipes",

@@ -6,7 +6,8 @@ Rules:
 * a mapping has exactly the keys of its revision, so never half of a transaction.  It
   begins no earlier than its start, and never goes back;
 * `on_change` runs one call at a time, and a program that updates its own copy from
-  `Change.keys` has the mapping's contents, also after a call that has failed;
+  `Change.keys` has the mapping's contents, also after a call that has failed.  Only a
+  call that repeats the new part of a failed one may leave out that call's other keys;
 * after the faults a mapping catches up, and its `staleness` is low again;
 * closing a client ends its mappings.
 """
@@ -39,12 +40,14 @@ class _Reader:
     @ivar revision: the highest revision that the mapping has shown.
     @ivar copy: the contents, by the calls of `on_change` that have succeeded.
     @ivar offered: the contents in the latest call of `on_change`.
+    @ivar failed: the change of the latest call that has failed.
     @ivar is_busy: whether `on_change` is running.
     """
 
     revision: int
     copy: dict[str, bytes] = field(factory=dict)
     offered: dict[str, bytes] = field(factory=dict)
+    failed: Change[bytes] | None = None
     is_busy: bool = False
 
 
@@ -138,10 +141,14 @@ class Mappings(RecipeWorkload):
         reader.is_busy = False
         if app.random.random() < 0.1:
             self.count("callback failed")
+            reader.failed = change
             raise PlannedError
         for name in change.keys:
             reader.copy.pop(name, None)
             if name in change.after:
                 reader.copy[name] = change.after[name]
-        require(reader.copy == reader.offered, f"{change} leaves {reader.copy}")
+        wrong = {name for name, _ in reader.copy.items() ^ reader.offered.items()}
+        if reader.failed is not None and reader.failed.after is change.after:
+            wrong -= reader.failed.keys - change.keys
+        require(not wrong, f"{change} leaves {reader.copy}")
         self.count("changed")
