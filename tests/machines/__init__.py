@@ -10,6 +10,7 @@ Installs and maintains clusters on Debian machines with real systemd, sshd and s
     steps.py        what the administrator types to install and maintain a cluster
     years.py        the same, once the directory and the machines have drifted apart
     disasters.py    the same, to restore and to recover
+    programs.py     the same, to run a server under `kvdbctl run`
     scenarios.py    the order of the steps
     __main__.py     runs the steps, and prints how many commands each has taken
 """

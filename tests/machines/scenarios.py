@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from tests.machines import disasters, steps, years
+from tests.machines import disasters, programs, steps, years
 
 
 @frozen
@@ -30,7 +30,7 @@ SCENARIOS = (
         (
             *(steps.install, steps.change_option, steps.undo_failure, steps.renew),
             *(steps.rotate_ca, steps.replace, steps.reboot, steps.empty_disk),
-            steps.keep_backups,
+            *(steps.keep_backups, programs.run_program),
         ),
     ),
     Scenario(
