@@ -42,6 +42,7 @@ class Program:
         change, *alone = self.changes[calls:]
         is_repeated = fails and change.keys != {name}
         assert [one.keys for one in alone] == ([{name}] if is_repeated else [])
+        assert value is not None or all(name in one.before for one in alone)
         return change
 
 
@@ -147,3 +148,9 @@ def test_a_key_that_keeps_failing_blocks_no_other():
     put("c", 6)
     assert accepted[3] == ({"a", "c"}, {"a": 0, "b": 4, "n": 2})
     assert accepted[4][0] == {"c"}
+
+
+def test_a_deletion_that_is_reported_alone_has_its_key_in_before():
+    program = Program(["a", "b"], is_failing=True)
+    program.change("b", None, fails=True)
+    assert program.changes[-1].before == {"a": 0, "b": 0}

@@ -481,7 +481,9 @@ class WatchedMapping(Service, SnapshotReader[T]):
             if await self._call_back(change):
                 self._unfinished = None
             elif keys and (pending := change.keys - keys):
-                before = _reverted(new.before, change.before, keys)
+                # A deleted key stays in `before`, where a callback may look it up.
+                written = frozenset(name for name in keys if _has_key(new.after, name))
+                before = _reverted(new.before, change.before, written)
                 if await self._call_back(Change(before, new.after, keys)):
                     accepted = _reverted(new.after, change.before, pending)
                     accepted.revision = change.before.revision
