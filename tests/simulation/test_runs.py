@@ -115,7 +115,8 @@ def test_a_violation_is_found_and_shrunk(
     """With a node whose reads are not linearizable."""
     # The reads of all APIs pass this method, so that few seeds are needed.
     monkeypatch.setattr(
-        "kvdb.node.requests.Requests.read_for", lambda _, caller: caller.callback(None)
+        "kvdb.node.requests.Requests.read_for",
+        lambda _, caller, kind=None: caller.callback(None),
     )
     seeds = iter(range(1, 30))
     # The first check covers single keys, and the second one ranges and transactions.
