@@ -414,7 +414,10 @@ class RealFileSystem:
 
     def pin_of(self, path: str) -> Pin | None:
         """Return the newest pin that covers `path`, if any does."""
-        return next((one for one in self._pins if one.covers(path)), None)
+        for pin in self._pins:
+            if pin.covers(path):
+                return pin
+        return None
 
     @contextmanager
     def _route(self, path: str) -> Iterator[str]:
@@ -436,9 +439,9 @@ class RealFileSystem:
             del pin  # or a traceback would keep the descriptor open
 
     def space_of(self, path: str) -> Space | None:
+        pin = self.pin_of(path)
         try:
-            with self._route(path) as route:
-                found = os.statvfs(route)
+            found = os.statvfs(path if pin is None else pin.route(path))
         except OSError:
             return None
         return Space(found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize)
@@ -457,7 +460,12 @@ class RealFileSystem:
             return sorted(os.listdir(route))
 
     def exists(self, path: str) -> bool:
+        # Each tick asks for files that exist, for which `_route` is too slow.
+        pin = self.pin_of(path)
         try:
+            if pin is not None and os.access(pin.route(path), os.F_OK):
+                return True
+            del pin  # or a traceback would keep the descriptor open
             with self._route(path) as route:
                 return Path(route).exists()
         except FileNotFoundError:  # its directory is unreachable

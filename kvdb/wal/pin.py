@@ -22,6 +22,7 @@ import errno
 import os
 import re
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary, finalize
@@ -30,6 +31,18 @@ from attrs import frozen
 
 _DESCRIPTORS: Final = "/proc/self/fd"
 _ROUTE: Final = re.compile(rf"{_DESCRIPTORS}/\d+")
+
+CACHED_PATHS: Final = 256
+"""The most paths whose absolute form is kept.  Each tick asks for the same few."""
+
+
+def _absolute(path: str) -> str:
+    return _joined("" if os.fspath(path).startswith("/") else os.getcwd(), path)
+
+
+@lru_cache(CACHED_PATHS)
+def _joined(directory: str, path: str) -> str:
+    return str(Path(directory, path))
 
 
 class _Descriptor:
@@ -85,7 +98,7 @@ class Pin:
 
     def covers(self, path: str) -> bool:
         """Whether `path` is the pinned directory's path, or below it."""
-        return f"{Path(path).absolute()}/".startswith(f"{self.path}/")
+        return f"{_absolute(path)}/".startswith(f"{self.path}/")
 
     def is_moved(self) -> bool:
         """Whether the directory's path now leads to another directory, or nowhere."""
@@ -112,7 +125,7 @@ class Pin:
         """
         if self.is_unreachable():
             raise FileNotFoundError(errno.ENOENT, "its directory was moved", path)
-        below = str(Path(path).absolute()).removeprefix(self.path)
+        below = _absolute(path).removeprefix(self.path)
         return (self._descriptor.route or self.path) + below
 
 
