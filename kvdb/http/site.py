@@ -351,6 +351,8 @@ class Site(server.Site):
                 channel.loseConnection()
             elif not channel.busy:
                 idle.append((-seconds, len(idle), channel))
+        if len(self.open) <= self._pool.size * CROWDED:
+            return
         staying = sum(not channel.closing for channel in self.open)
         too_many = staying - int(self._pool.size * CROWDED)
         for _, _, channel in nsmallest(too_many, idle):
