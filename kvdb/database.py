@@ -599,6 +599,12 @@ class Database(Protocol):
         caller must pass it on, and need not read the request.
         """
 
+    def may_delay_renewals(self) -> bool:
+        """
+        Whether a routine renewal of a lease may wait for others: the member has a log
+        whose syncs that saves, knows a leader, and is not overloaded.
+        """
+
     def note_pile_up(self, is_piling_up: bool) -> None:
         """
         Note whether requests pile up in a socket.  While they do, the member proposes

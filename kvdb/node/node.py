@@ -186,6 +186,9 @@ class Node(Parts, RaftObserver):
             return None
         return self.requests.early_refusal(deadline)
 
+    def may_delay_renewals(self) -> bool:
+        return not (self.health.ruled_out or self.requests.is_overloaded())
+
     def note_pile_up(self, is_piling_up: bool) -> None:
         self.requests.note_pile_up(is_piling_up)
 

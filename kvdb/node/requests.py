@@ -242,6 +242,11 @@ class Requests:
         self._wake()
         return done
 
+    def is_overloaded(self) -> bool:
+        """Whether writes have to wait or are shed, or requests pile up unread."""
+        proposals, now = self.proposals, self._clock.seconds()
+        return proposals.may_refuse or proposals.write_window.is_trickling(now)
+
     def note_pile_up(self, is_piling_up: bool) -> None:
         """Hold most writes back while requests pile up unread, or let them go on."""
         self.proposals.write_window.note_pile_up(self._clock.seconds(), is_piling_up)

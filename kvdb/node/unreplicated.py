@@ -137,6 +137,9 @@ class Unreplicated(Database):
     def early_refusal(self, deadline: float | None) -> Unavailable | None:
         return None  # no write waits here
 
+    def may_delay_renewals(self) -> bool:
+        return False
+
     def note_pile_up(self, is_piling_up: bool) -> None:
         pass  # no write waits here
 

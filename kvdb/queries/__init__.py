@@ -10,6 +10,7 @@ Begin with `range_query`.
     transaction_reads, changed_view    the reads in a transaction, and what they see
     checksum                           a checksum over all keys, to compare members
     renewals                           renewals of leases, which share commands
+    routine_renewals                   renewals that wait to share a commit
     forwarded_renewals, renewal_codec  renewals that a follower sends to its leader
     after_commit                       failures between a commit and its response
 """

@@ -52,6 +52,7 @@ from kvdb.queries.renewal_codec import (
     encode_response,
 )
 from kvdb.queries.renewals import RENEW_SECONDS, RENEWED_TOGETHER, Renewals
+from kvdb.queries.routine_renewals import RoutineRenewals
 from kvdb.rights.accounts import rights_barrier
 from kvdb.rights.lease_rights import may_use, may_use_all
 from kvdb.telemetry.limits import Limit
@@ -102,6 +103,7 @@ class RenewalForwarder:
     _database: Database
     _clock: IReactorTime
     _guard: Guard | None
+    _routine: RoutineRenewals
     _gathered: dict[Credentials, list[tuple[int, Requester]]] = field(factory=dict)
     _waiting: int = 0
 
@@ -163,7 +165,9 @@ class RenewalForwarder:
             for start in range(0, len(together), RENEWED_TOGETHER):
                 some = together[start : start + RENEWED_TOGETHER]
                 leases = [lease for lease, _ in some]
-                self._call(credentials, leases).addBoth(self._settle, some)
+                commit = self._call(credentials, leases)
+                self._routine.time(commit)
+                commit.addBoth(self._settle, some)
 
     @Stepwise
     def _call(
@@ -274,6 +278,7 @@ class RenewalServer:
             request = decode_request(data)
         except ValueError:
             return b""
+        yield self._renewals.routine.join_call(len(request.leases))
         guard, credentials = self._guard, request.credentials
         if credentials.kind is not CredentialKind.VOUCHED_HEADER:
             return (yield from self._serve(request))

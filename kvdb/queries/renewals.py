@@ -11,11 +11,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Protocol
 
-from attrs import define, field
+from attrs import Factory, define, field
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from kvdb.database import Database, Unavailable
+from kvdb.queries.routine_renewals import RoutineRenewals
 from kvdb.store.commands import Outcome, OutcomeStatus, RenewLease, RenewLeases
 from kvdb.store.releases import COMMAND_VERSIONS
 from kvdb.telemetry.limits import Limit
@@ -51,12 +52,22 @@ class Renewer(Protocol):
 
 @define(slots=True, eq=False)
 class Renewals:
-    """Batches the lease renewals that arrive together into one command of the log."""
+    """
+    Batches the lease renewals that arrive together into one command of the log.
+
+    @ivar routine: where the member's routine renewals wait before they come here.
+    """
 
     _database: Database
     _clock: IReactorTime
     _gathered: list[tuple[int, Renewer]] = field(factory=list)
     _waiting: int = 0
+    routine: RoutineRenewals = field(
+        kw_only=True,
+        default=Factory(
+            lambda self: RoutineRenewals(self._database, self._clock), takes_self=True
+        ),
+    )
 
     def pool_use(self) -> PoolUse:
         """Return the number of waiting renewals, and its limit."""
@@ -86,7 +97,9 @@ class Renewals:
             some = gathered[start : start + step]
             ids = tuple([lease_id for lease_id, _ in some])
             command = RenewLeases(ids) if is_known else RenewLease(*ids)
-            self._database.write(command).addBoth(self._settle, some)
+            commit = self._database.write(command)
+            self.routine.time(commit)
+            commit.addBoth(self._settle, some)
 
     def _settle(
         self, outcome: Outcome | Failure, some: Sequence[tuple[int, Renewer]]

@@ -13,6 +13,7 @@ The HTTP API.  Begin with `endpoints`, and then read `dispatch` and `handlers/ke
     monitoring           assembles the server for probes and metrics
     pools                lists the member's pools, for the status and the metrics
     pool_warnings        says which pools are nearly full, and what to do
+    confirmations        tells the watches that ask that they have missed nothing
     context              what all handlers share
     authorization        checks a request's credentials and rights
     parsing, json_bodies paths, queries, headers and bodies

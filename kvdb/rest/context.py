@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from attrs import field, frozen
+from attrs import Factory, field, frozen
 from twisted.internet.interfaces import IReactorTime
 
 from kvdb.activity.activity import Activity
@@ -33,6 +33,8 @@ from kvdb.http2.server import MAX_HELD_REQUEST_BYTES
 from kvdb.queries import range_query
 from kvdb.queries.deletion import Deletions
 from kvdb.queries.forwarded_renewals import RenewalForwarder
+from kvdb.queries.renewals import Renewals
+from kvdb.rest.confirmations import Confirmations
 from kvdb.rights.rechecks import wait_and_check
 from kvdb.store.commands import Command, Outcome
 from kvdb.telemetry.limits import LimitHits
@@ -122,6 +124,8 @@ class Context:
 
     @ivar exposition, rates: functions that return the member's Prometheus metrics, and
         its rates and latencies of the last hour; None if the member has no metrics.
+    @ivar renewals: batches the renewals of leases that are served here.
+    @ivar confirmations: confirms the watches that ask for it.
     @ivar forwarder: passes renewals of leases to the leader; None to serve them here.
     @ivar deletions: owns the deletions that proceed in parts.
     @ivar pools: returns how full all pools of the member are.
@@ -139,6 +143,13 @@ class Context:
     activity: Activity
     exposition: Exposition | None
     rates: Rates | None
+    renewals: Renewals = Factory(
+        lambda self: Renewals(self.database, self.clock), takes_self=True
+    )
+    confirmations: Confirmations = Factory(
+        lambda self: Confirmations(self.database, self.clock, self.turns.renewals),
+        takes_self=True,
+    )
     forwarder: RenewalForwarder | None = None
     deletions: Deletions = field(factory=Deletions)
     dashboard: Dashboard = field(factory=Dashboard)

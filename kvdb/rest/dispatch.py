@@ -52,6 +52,7 @@ from kvdb.rest.endpoints import ETCD_ROUTE, KEY_ROUTE, PROBES, Endpoint
 from kvdb.rest.etcd_v2 import with_v2_hint
 from kvdb.rest.handlers import leases
 from kvdb.rest.handlers.forwarded_renewal import renew_at_leader
+from kvdb.rest.handlers.leases import ROUTINE
 from kvdb.rest.handlers.probes import is_etcd_probe
 from kvdb.rest.parsing import is_reserved
 from kvdb.rest.routes import allow, methods_of
@@ -135,6 +136,8 @@ class Dispatcher:
             if endpoint is None:
                 response = yield from self._serve_unlisted(request)
             elif endpoint.handler is leases.renew:
+                if ROUTINE in headers and _is_true(ROUTINE, headers[ROUTINE]):
+                    yield leases.routine_wait(context, request)
                 # The leader checks access, since a check here would wait for this
                 # member's log.  Without its response, this member serves the request.
                 response = yield from renew_at_leader.steps(context, request, endpoint)
@@ -191,9 +194,7 @@ class Dispatcher:
 
     def _require_leader(self, value: str) -> None:
         """Refuse a request that asks not to wait out an outage, if there is one."""
-        if value not in ("true", "false"):
-            raise Problem(400, f"{REQUIRE_LEADER.title()} must be true or false")
-        if value == "true" and self.context.database.is_in_outage():
+        if _is_true(REQUIRE_LEADER, value) and self.context.database.is_in_outage():
             raise NoLeader("no leader is known", "Start a majority of the members.")
 
     def _note_certificate(self, request: ApiRequest, transport: Any) -> None:
@@ -308,6 +309,12 @@ class Dispatcher:
                 except Exception as error:
                     return error_response(error, self.context.limit_hits)
         return response
+
+
+def _is_true(header: str, value: str) -> bool:
+    if value not in ("true", "false"):
+        raise Problem(400, f"{header.title()} must be true or false")
+    return value == "true"
 
 
 def _principal_now(guard: Guard, request: ApiRequest) -> Callable[[], Principal | None]:

@@ -31,6 +31,7 @@ from kvdb.queries.deletion import Deletions
 from kvdb.queries.forwarded_renewals import RenewalForwarder, RenewalServer
 from kvdb.queries.range_query import SortMemory
 from kvdb.queries.renewals import Renewals
+from kvdb.queries.routine_renewals import RoutineRenewals
 from kvdb.rest.body_limits import body_limit
 from kvdb.rest.context import Context, Exposition, Rates, RestSettings
 from kvdb.rest.endpoints import LASTING_CALLS, PROBES, STREAMS, URGENT, URGENT_CALLS
@@ -72,9 +73,10 @@ def make_site(
         EnforcedAccounts(database, guard).start()
     turns = Turns(clock, note_pile_up=database.note_pile_up)
     limit_hits = LimitHits(clock)
-    forwarder = RenewalForwarder(database, clock, guard)
-    own_renewals = Renewals(database, clock)
-    followers_renewals = Renewals(database, clock)
+    routine = RoutineRenewals(database, clock)
+    forwarder = RenewalForwarder(database, clock, guard, routine)
+    own_renewals = Renewals(database, clock, routine=routine)
+    followers_renewals = Renewals(database, clock, routine=routine)
     database.serve_calls(
         RenewalServer(database, turns, guard, followers_renewals).serve
     )
@@ -113,6 +115,7 @@ def make_site(
         activity=activity,
         exposition=exposition,
         rates=rates,
+        renewals=own_renewals,
         forwarder=forwarder,
         deletions=deletions,
         pools=pools,

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
+from weakref import WeakValueDictionary
 
 from attrs import Factory, define, field
 from twisted.internet.defer import maybeDeferred
@@ -52,6 +54,30 @@ The shortest time to live of a lease, in seconds.  A shorter one is extended to 
 value, because a lease must survive the election of a leader.
 """
 
+QUIET_SECONDS: Final = 1.0
+"""
+A renewal is not routine within this time after a response to its client's address.  The
+client may renew many leases in a loop, each on its own stream, and await each response.
+"""
+
+SESSION_QUIET_SECONDS: Final = 0.2
+"""
+The same for a stream that requires a leader, as that of etcd's sessions does, and its
+own responses.  A timer sends the renewals of two sessions, usually 0.5 s apart.
+"""
+
+
+@define(eq=False)
+class _Quiet:
+    """
+    The pause before a routine renewal.
+
+    @ivar over_at: the time of the last response, plus `seconds`.
+    """
+
+    seconds: float = math.inf
+    over_at: float = math.inf
+
 
 @define(slots=True, eq=False)
 class Leases:
@@ -67,6 +93,7 @@ class Leases:
         lambda self: Renewals(self.backend.database, self.backend.clock),
         takes_self=True,
     )
+    _by_address: WeakValueDictionary[str, _Quiet] = Factory(WeakValueDictionary)
 
     def services(self) -> Services:
         """
@@ -116,8 +143,19 @@ class Leases:
 
     def keep_alive(self, responses: Responses, caller: Caller) -> KeepAlive:
         """Serve `LeaseKeepAlive`: start a stream on which the client renews leases."""
+        if caller.deadline is not None:
+            quiet = _Quiet()
+        elif caller.requires_leader:
+            quiet = _Quiet(SESSION_QUIET_SECONDS)
+        else:
+            quiet = self._by_address.setdefault(caller.address, _Quiet(QUIET_SECONDS))
         return KeepAlive(
-            self.backend, self._renewals, responses, caller, forwarder=self.forwarder
+            self.backend,
+            self._renewals,
+            responses,
+            caller,
+            forwarder=self.forwarder,
+            quiet=quiet,
         )
 
     @Stepwise
@@ -196,6 +234,8 @@ class KeepAlive:
     Serves one `LeaseKeepAlive` stream, on which a client renews leases.  Responses are
     sent in the order in which the renewals complete.  A follower forwards the renewals
     to its leader, and serves only those itself that the leader declines.
+
+    The protocol does not say which renewals are routine, so their timing decides.
     """
 
     _backend: Backend
@@ -206,6 +246,9 @@ class KeepAlive:
     _is_half_closed: bool = False
     _forwarder: RenewalForwarder | None = field(default=None, kw_only=True)
     _credentials: Credentials = field(init=False, factory=Credentials)
+    _quiet: _Quiet = field(factory=_Quiet, kw_only=True)
+    _has_responded: bool = field(init=False, default=False)
+    _waiting: int = field(init=False, default=0)  # routine renewals
 
     @property
     def has_writes_in_flight(self) -> bool:
@@ -214,7 +257,22 @@ class KeepAlive:
 
     def received(self, message: LeaseKeepAliveRequest) -> None:
         self._renewals_in_flight += 1
-        lease, forwarder = unsigned(message.ID), self._forwarder
+        lease, routine = unsigned(message.ID), self._renewals.routine
+        is_quiet = self._backend.clock.seconds() >= self._quiet.over_at
+        if is_quiet and self._has_responded and routine.can_wait(lease):
+            self._waiting += 1
+            routine.wait().addCallback(self._go_on, lease).addErrback(self.failed)
+            return
+        if self._waiting:
+            routine.release()  # this keeps the stream's order
+        self._renew(lease)
+
+    def _go_on(self, _: None, lease: int) -> None:
+        self._waiting -= 1
+        self._renew(lease)
+
+    def _renew(self, lease: int) -> None:
+        forwarder = self._forwarder
         if forwarder is not None and self._backend.database.can_call_leader():
             # For each renewal, since the access file may change while the stream lasts.
             self._credentials = _credentials_of(self._caller, forwarder)
@@ -254,6 +312,8 @@ class KeepAlive:
         response = LeaseKeepAliveResponse(ID=signed(lease_id), TTL=ttl)
         self._responses.send(header + response.SerializeToString())
         self._renewals_in_flight -= 1
+        self._has_responded = True
+        self._quiet.over_at = self._backend.clock.seconds() + self._quiet.seconds
         self._finish_if_done()
 
     def failed(self, failure: Failure) -> None:

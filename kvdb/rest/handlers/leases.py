@@ -16,6 +16,9 @@ import hashlib
 from functools import partial
 from typing import Any, Final
 
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
 from kvdb.access.rights import reads
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.json_fields import text_field
@@ -46,6 +49,9 @@ from kvdb.store.commands import (
 from kvdb.store.leases import Lease
 
 LEASES_PREFIX: Final = b"/_/leases/"
+
+ROUTINE: Final = "x-kvdb-routine"
+"""The header with which the renewal of a lease may wait to share a commit."""
 
 LEASE_RIGHT: Final = '"write" on all keys of the lease'
 """The permission that the use of a lease requires, as error messages name it."""
@@ -193,11 +199,37 @@ def renew(context: Context, request: ApiRequest) -> Steps[Response]:
     check_query(request.args, ())
     lease_id = _id_in(request)
     yield from check_leases.steps(context, request, lease_id, is_renewal=True)
+    if ROUTINE in request.headers:  # it can afford the wait for a shared command
+        renewing = _Renewing()
+        context.renewals.renew(lease_id, renewing)
+        return renewed(lease_id, (yield renewing.ttl))
     outcome: Outcome = yield context.write(RenewLease(lease_id))
     lease = context.database.store.leases.by_id.get(lease_id)
     if outcome.status is not OutcomeStatus.DONE or lease is None:
         raise _not_found()
     return renewed(lease_id, lease.ttl)
+
+
+class _Renewing:
+    """A request that waits for the TTL of its renewed lease."""
+
+    def __init__(self) -> None:
+        self.ttl: Deferred[int] = Deferred()
+
+    def renewed(self, lease_id: int, ttl: int) -> None:
+        self.ttl.callback(ttl)
+
+    def failed(self, failure: Failure) -> None:
+        self.ttl.errback(failure)
+
+
+def routine_wait(context: Context, request: ApiRequest) -> Deferred[None] | None:
+    """Return the wait of a routine renewal, or None if it must go on at once."""
+    routine = context.renewals.routine
+    try:
+        return routine.wait() if routine.can_wait(_id_in(request)) else None
+    except Problem:
+        return None  # only a client with access may learn what is wrong
 
 
 def renewed(lease_id: int, ttl: int) -> Response:

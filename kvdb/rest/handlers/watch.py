@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from attrs import define, field
 
-from kvdb.common.api_limits import MAX_REVISION
+from kvdb.common.api_limits import CONFIRM_STEP_MS, MAX_REVISION
 from kvdb.common.json_fields import text_field
 from kvdb.common.key_range import one_key, with_prefix
 from kvdb.database import Change, CompactedRevision, DatabaseError, SlicedChanges, Watch
@@ -143,12 +143,13 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
         request.connection,
     )
     since = _since_of(request)
+    reader = Reader(context, values)
+    reader.period_ms, reader.asked_at = _period_of(request), context.clock.seconds()
     yield from context.wait(request, context.database.read_barrier())
     newest = context.database.store.revision
     if since is not None and since > newest:
         # The Python client recognizes this refusal by its words.
         raise Problem(400, f"revision {since} is in the future: the newest is {newest}")
-    reader = Reader(context, values)
     reader.watch = context.database.watch(selection, since, reader)
     # The response may begin much later, if the client's access must be checked again.
     reader.watch.pause()
@@ -176,6 +177,22 @@ def _values_of(request: ApiRequest) -> Values:
     return Values.NONE
 
 
+def _period_of(request: ApiRequest) -> int:
+    """Return the milliseconds between a watch's confirmations; 0 if it wants none."""
+    text = request.header("x-kvdb-confirm-ms")
+    if text is None:
+        return 0
+    if not _is_number(text) or int(text) < CONFIRM_STEP_MS:
+        raise Problem(
+            400, f"X-Kvdb-Confirm-Ms must be a number of at least {CONFIRM_STEP_MS}"
+        )
+    return int(text)
+
+
+def _is_number(text: str) -> bool:
+    return text.isascii() and text.isdigit() and len(text) <= MAX_DIGITS
+
+
 def _since_of(request: ApiRequest) -> int | None:
     """
     Return the revision after which a watch begins, or None if the request names none.
@@ -186,7 +203,7 @@ def _since_of(request: ApiRequest) -> int | None:
     if last is None or not last.strip():
         return number_of(request.args, "since", 0, MAX_REVISION)
     text = last.strip()
-    if not (text.isascii() and text.isdigit() and len(text) <= MAX_DIGITS):
+    if not _is_number(text):
         raise Problem(400, "Last-Event-ID must be a revision, as in the ids of events")
     return int(text)
 
@@ -197,6 +214,8 @@ class Reader:
     Writes the changes of one watch to its client as Server-Sent Events.
 
     @ivar watch: must be paused until `begin` is called.
+    @ivar period_ms: the period of the confirmations that it wants, or 0.
+    @ivar asked_at: a time at which its request had arrived.
     @ivar _early_end: the error that ended the watch before its response began.
     @ivar _is_in_event: whether only the beginning of an event has been written.
     """
@@ -207,6 +226,8 @@ class Reader:
     _sink: Sink | None = None
     _early_end: DatabaseError | None = None
     _is_in_event: bool = False
+    period_ms: int = 0
+    asked_at: float = 0.0
 
     def begin(self, sink: Sink) -> Source:
         """
@@ -217,6 +238,8 @@ class Reader:
         revision = self.watch.position
         sink.write(encode_event("ready", revision, {"revision": revision}))
         if self._early_end is None:
+            if self.period_ms:
+                self._context.confirmations.add(self.period_ms, self._confirm)
             self.watch.resume()
         else:
             self.ended(self._early_end)
@@ -225,6 +248,11 @@ class Reader:
     def _write(self, events: bytes) -> None:
         assert self._sink is not None, "a watch delivered before its response began"
         self._sink.write(events)
+
+    def _confirm(self, barrier_began: float) -> None:
+        if self.watch.has_delivered_all:
+            elapsed_ms = int(1000 * (barrier_began - self.asked_at))
+            self._write(encode_event("confirmed", None, {"elapsed_ms": elapsed_ms}))
 
     # WatchListener.
 
@@ -281,4 +309,6 @@ class Reader:
         self.watch.resume()
 
     def stop(self) -> None:
+        if self.period_ms:
+            self._context.confirmations.remove(self.period_ms, self._confirm)
         self.watch.cancel()
