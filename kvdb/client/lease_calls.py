@@ -17,8 +17,9 @@ from kvdb.client import lazy_model as model
 from kvdb.client.listing import Listing
 from kvdb.client.network.addresses import query
 from kvdb.client.network.back_off import Urgency
-from kvdb.client.network.calls import Attempts, Calls
+from kvdb.client.network.calls import Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
+from kvdb.client.operations.renewal import renewal_request, ttl_in
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.late_imports import late_imports
 
@@ -72,40 +73,8 @@ class LeaseCalls:
         calls = self._calls.within(seconds, one, Urgency.HOLDER)
         return await self._renew(calls, arguments.lease_id("lease", lease))
 
-    async def _renew_patiently(
-        self, lease: str, seconds: float, patience: float
-    ) -> int:
-        """
-        Renew a lease, and wait up to `seconds` for a member's response.  If that takes
-        longer than `patience` seconds, later requests go to another member, unless this
-        one responds after all.
-        """
-        with late_imports:
-            from twisted.internet.defer import CancelledError
-
-        calls = self._calls.within(seconds, seconds, Urgency.HOLDER)
-        silent = self._reactor.callLater(
-            patience, calls.failed, calls.endpoints.current
-        )
-        attempts = Attempts(_renewal(lease))
-        try:
-            response = await calls.call(attempts.request, attempts)
-            if not silent.active():
-                # In a flood, only this member's connection may be open, and a new one
-                # can take longer than the lease lasts.
-                calls.endpoints.recovered(response.endpoint)
-            return model.lease_of(_json(response), response.endpoint).ttl
-        except CancelledError:
-            if attempts.last:  # the renewer reports it as the cause of a lost lease
-                raise attempts.given_up() from None
-            raise
-        finally:
-            if silent.active():
-                silent.cancel()
-
     async def _renew(self, calls: Calls, lease: str) -> int:
-        response = await calls.call(_renewal(lease))
-        return model.lease_of(_json(response), response.endpoint).ttl
+        return ttl_in(await calls.call(renewal_request(lease)))
 
     async def end_lease(self, lease: str) -> None:
         """
@@ -194,21 +163,17 @@ class LeaseCalls:
 
     def _kept(self: Any, ttl: int, lease: str) -> KeptLease:
         with late_imports:
+            from kvdb.client.leased.renewal_calls import RenewalCalls
             from kvdb.client.leased.tasks import Tasks
             from kvdb.client.leases import KeptLease
 
         tasks = Tasks(self._reactor, self._tasks)
-        return KeptLease(
-            self, self._reactor, ttl, lease, tasks=tasks, renew=self._renew_patiently
-        )
+        renew = RenewalCalls(self._calls).renew
+        return KeptLease(self, self._reactor, ttl, lease, tasks=tasks, renew=renew)
 
 
 _PAGE = 1000
 _JSON = {"Content-Type": "application/json"}
-
-
-def _renewal(lease: str) -> HTTPRequest:
-    return HTTPRequest("POST", f"/_/leases/{lease}", b"", _JSON)
 
 
 def _ttl(ttl: int) -> int:

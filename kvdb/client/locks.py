@@ -24,27 +24,23 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import AsyncIterator
-from contextlib import suppress
 from typing import Any, Final, Literal, Protocol
-
-from twisted.internet.defer import CancelledError, Deferred
 
 from kvdb.client import arguments
 from kvdb.client.arguments import Bytes
 from kvdb.client.errors import (
     CHECK_MAJORITY,
     ClientError,
-    Compacted,
     LeaseLost,
     NotFound,
     Unavailable,
 )
+from kvdb.client.leased.following import Poll, follow
 from kvdb.client.leased.guard import GuardClient
 from kvdb.client.leased.key import LeasedKey
-from kvdb.client.leased.renewer import RENEWALS
 from kvdb.client.leased.tasks import Overdue, is_discarded
 from kvdb.client.leases import KeptLease, leased_key, new_leased_key
-from kvdb.client.model import Delete, KeyValue, Page
+from kvdb.client.model import KeyValue, Page
 from kvdb.client.operations.compound import Done, ListKeys
 from kvdb.client.txn import Compare, Put
 from kvdb.former_names import keep_former_names
@@ -359,44 +355,15 @@ class Lock:
         """Wait until a key is deleted, the lease is lost, or `seconds` have passed."""
         watch = self._client.watch(key=key, since=since, keys_only=True)
 
-        def close(_: None) -> None:
-            Deferred.fromCoroutine(watch.close())
+        async def is_gone() -> bool:
+            page = await anext(self._client.pages(key, keys_only=True, page_keys=1))
+            return not any(
+                one.key == key and one.create_revision <= since for one in page.entries
+            )
 
-        polling = Deferred.fromCoroutine(self._poll_until_deleted(key, since))
-        polling.addCallbacks(close, lambda failure: failure.trap(CancelledError))
-        lost = self.lease.when_lost().addCallback(close)
-        lost.addErrback(lambda _: None)  # cancelled below
-        late = (
-            None if seconds is None else self._reactor.callLater(seconds, close, None)
-        )
-        try:
-            async with watch:
-                async for event in watch:
-                    if isinstance(event, Delete):
-                        return
-        except Compacted:
-            pass  # list the keys again
-        finally:
-            if not is_discarded():
-                polling.cancel()
-            lost.cancel()
-            if late is not None and late.active():
-                late.cancel()
-
-    async def _poll_until_deleted(self, key: bytes, since: int) -> None:
-        """
-        Read a key three times per time to live, until it is gone.  A watch on a member
-        that hangs stays silent for longer than most leases last.
-        """
-        while True:
-            await leased_key(self.lease).pause(self.lease.ttl / RENEWALS)
-            with suppress(ClientError):
-                page = await anext(self._client.pages(key, keys_only=True, page_keys=1))
-                if not any(
-                    entry.key == key and entry.create_revision <= since
-                    for entry in page.entries
-                ):
-                    return
+        leased = leased_key(self.lease)
+        poll = Poll(is_gone, leased.pause)
+        await follow(self._reactor, watch, leased.renewer, seconds, poll=poll)
 
 
 async def owner_of(client: Any, name: bytes) -> KeyValue | None:

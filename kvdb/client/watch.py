@@ -21,9 +21,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, Protocol
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from kvdb.client import arguments, model
@@ -46,6 +47,7 @@ from kvdb.client.network.events import (
     ServerSentEvent,
 )
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, NoResponse, Stream
+from kvdb.client.network.watch_proof import WatchProof
 from kvdb.common.fingerprint import HEADER, is_same_cluster
 
 SILENT_SECONDS: Final = 25.0
@@ -65,6 +67,7 @@ class Streams(Protocol):
     """The interface through which a watch opens its streams.  `Calls` implements it."""
 
     reactor: Any
+    entropy: Callable[[int], bytes]
 
     @property
     def login(self) -> object:
@@ -164,6 +167,17 @@ class Watch:
         self._closed = False
         self._fingerprint = ""  # of the cluster to which `revision` belongs
         self._on_doubt: Callable[[], None] = lambda: None
+        self._proof: WatchProof | None = None
+        self._replacing: Deferred[None] | None = None
+        self._replacement: tuple[HTTPResponse, Stream] | None = None
+
+    def _ask_for_proof(self, life: float) -> WatchProof:
+        """
+        Before the watch connects, have it ask for enough confirmations that its newest
+        proof stays less than `life` seconds old.
+        """
+        self._proof = WatchProof(life, self._streams.entropy)
+        return self._proof
 
     def _expect_cluster(self, fingerprint: str, on_doubt: Callable[[], None]) -> None:
         """
@@ -323,6 +337,15 @@ class Watch:
         ):
             await self._return_to(own)
             return
+        if (opened := self._replacement) is not None:
+            self._replacement = None
+            self._drop()
+            self._connected(*opened)
+            return
+        if self._proof is not None and self._proof.wants_new_stream:
+            self._proof.wants_new_stream = False
+            self._drop_replacement()
+            self._replacing = Deferred.fromCoroutine(self._open_replacement())
         try:
             data = await self._body.read(SILENT_SECONDS)
             if data:
@@ -370,9 +393,23 @@ class Watch:
             self._drop()
             self._connected(*opened)
 
+    async def _open_replacement(self) -> None:
+        """Open a new stream at the same member, while the old one is still read."""
+        with suppress(CancelledError):
+            request = self._request()
+            self._replacement = await self._streams.connect_one(self.endpoint, request)
+
+    def _drop_replacement(self) -> None:
+        if self._replacing is not None:
+            self._replacing.cancel()
+        if self._replacement is not None:
+            self._replacement[1].close()
+        self._replacing = self._replacement = None
+
     def _request(self) -> HTTPRequest:
         target = "/_/watch" + query({**self._parameters, "since": self.revision})
-        return HTTPRequest("GET", target, b"", {"Accept": "text/event-stream"})
+        more = {} if self._proof is None else self._proof.headers
+        return HTTPRequest("GET", target, b"", {"Accept": "text/event-stream", **more})
 
     def _connected(self, response: HTTPResponse, body: Stream) -> None:
         endpoint, fingerprint = response.endpoint, response.headers.get(HEADER, "")
@@ -385,12 +422,15 @@ class Watch:
         self._fingerprint = fingerprint or self._fingerprint
         self.endpoint, self._body = endpoint, body
         body.belong_to(self)
+        if self._proof is not None:
+            self._proof.begin_stream(body.requested_at)
         if self.connections:
             logger.info("a watch reconnected to %s", endpoint)
         self.connections += 1
         self._reader = EventReader(MAX_EVENT_BYTES)
 
     def _drop(self) -> None:
+        self._drop_replacement()
         self._messages.clear()
         self._partial.clear()
         body, self._body = self._body, None
@@ -421,6 +461,11 @@ class Watch:
         if message.event == "end":
             self._end(message)
             return
+        if message.event == "confirmed" and self._proof is not None:
+            match model.json_of(message.data, "a watch event", self.endpoint):
+                case {"elapsed_ms": int(elapsed_ms)}:
+                    now = self._streams.reactor.seconds()
+                    self._proof.confirm(elapsed_ms / 1000, now)
         if message.event not in ("ready", "put", "delete", "progress"):
             return  # ignore kinds of events that a later release adds
         value = model.json_of(message.data, "a watch event", self.endpoint)

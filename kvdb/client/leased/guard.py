@@ -8,8 +8,8 @@ Rules:
 
 * the key belongs to its owner while it has its original creation revision and is
   attached to the owner's lease.  A new value alone does not end the ownership;
-* a watch reports changes at once.  The key is also read three times per time to live,
-  because a watch on a member that hangs stays silent for longer than most leases last;
+* a watch reports changes at once, and the key is also read while that watch is in doubt
+  (`kvdb.client.leased.following`);
 * a failed read or watch proves nothing, and is repeated.  During an outage, the lease's
   own timeout ends the ownership.  Only a refusal is logged, and only once;
 * the guard needs the right to read its key, and no other.
@@ -24,9 +24,10 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from kvdb.client.errors import ClientError, Forbidden, Unauthorized
+from kvdb.client.leased.following import Poll, follow
 from kvdb.client.leased.renewer import RENEWALS, Renewer
 from kvdb.client.logs import logger
-from kvdb.client.model import Delete, TxnResult
+from kvdb.client.model import Delete, Event, TxnResult
 from kvdb.client.txn import Compare, Get, Operation
 from kvdb.client.watch import Watch
 
@@ -89,8 +90,7 @@ class KeyGuard:
         """Guard the key in the background, until `stop` or the loss of the lease."""
         self._tasks = [
             Deferred.fromCoroutine(self._follow()),
-            Deferred.fromCoroutine(self._poll()),
-            # Stopping is deferred, because one of the tasks may be reporting the loss.
+            # Stopping is deferred, because the other task may be reporting the loss.
             self._lease.when_lost().addCallback(
                 lambda _: deferLater(self._reactor, 0, self.stop)
             ),
@@ -103,11 +103,6 @@ class KeyGuard:
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
-
-    async def _poll(self) -> None:
-        while not self._lease.is_lost:
-            await self._pause(self._lease.ttl / RENEWALS)
-            await self._attempt(self.verify())
 
     async def _follow(self) -> None:
         await self._pause(WATCH_DELAY_SECONDS)
@@ -141,12 +136,19 @@ class KeyGuard:
         if self._lease.is_lost:
             return
         watch = self._client.watch(key=self._key, since=since, keys_only=True)
-        async with watch:
-            async for event in watch:
-                if isinstance(event, Delete):
-                    self._lease.mark_lost(DELETED)
-                else:
-                    await self.verify()
+        poll = Poll(self._is_taken, self._pause)
+        await follow(self._reactor, watch, self._lease, until=self._takes, poll=poll)
+
+    async def _takes(self, event: Event) -> bool:
+        """Return whether `event` has taken the key from its owner."""
+        if isinstance(event, Delete):
+            self._lease.mark_lost(DELETED)
+            return True
+        return await self._is_taken()
+
+    async def _is_taken(self) -> bool:
+        await self.verify()
+        return self._lease.is_lost
 
     async def verify(self) -> int:
         """

@@ -697,6 +697,8 @@ class Calls:
                     self.endpoints.recovered(endpoint)
                 if _needs_majority(attempts.request):
                     self.back_off.succeeded()
+                if body is not None:
+                    body.requested_at = attempt.begun
                 return response, body
             self._refused(attempt, attempts, response)
         return None
@@ -810,6 +812,7 @@ class Calls:
         self, endpoint: str, request: HTTPRequest
     ) -> tuple[HTTPResponse, Stream] | None:
         """Open a stream at one endpoint only, without retries; None if that fails."""
+        begun = self.reactor.seconds()
         exchange = self.transport.start_stream(endpoint, request)
         try:
             response, body = await self._finish(
@@ -818,7 +821,10 @@ class Calls:
         except NoResponse:
             self.endpoints.failed(endpoint)
             return None
-        return None if body is None else (response, body)
+        if body is None:
+            return None
+        body.requested_at = begun
+        return response, body
 
     def failed(self, endpoint: str) -> None:
         """

@@ -144,7 +144,13 @@ class Slots(Protocol):
 
 
 class Stream(Protocol):
-    """The unread body of a streamed response, which its reader must close."""
+    """
+    The unread body of a streamed response, which its reader must close.
+
+    @ivar requested_at: a time before its request was sent, which `Calls` sets.
+    """
+
+    requested_at: float
 
     async def read(self, seconds: float | None = None) -> bytes:
         """

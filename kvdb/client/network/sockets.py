@@ -82,6 +82,8 @@ class SocketExchange(Exchange[T]):
 class SocketStream:
     """A `kvdb.client.network.exchange.Stream` that has a connection of its own."""
 
+    requested_at = 0.0
+
     def __init__(
         self,
         transport: Transport,

@@ -83,6 +83,8 @@ class Body(Protocol):
 
     transport: Any
 
+    requested_at = 0.0
+
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
         self._chunks: deque[bytes] = deque()

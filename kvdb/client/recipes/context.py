@@ -12,19 +12,16 @@ from twisted.python.failure import Failure
 from kvdb.client.errors import (
     BadRequest,
     ClientError,
-    Compacted,
     Forbidden,
     Unauthorized,
 )
 from kvdb.client.fallbacks.addition import AdditionSupport
-from kvdb.client.leased.tasks import Flag, Task, Tasks
+from kvdb.client.leased.tasks import Flag, Tasks
 from kvdb.client.leases import KeptLease
 from kvdb.client.logs import logger
-from kvdb.client.model import Delete
 from kvdb.client.network.calls import Calls
 from kvdb.client.operations.compound import Compound
 from kvdb.client.recipes.recipe_client import RecipeClient
-from kvdb.client.watch import Watch
 
 T = TypeVar("T")
 
@@ -121,48 +118,12 @@ class Context:
         await self.calls.pause(failures)
         await self.calls.wait_for_turn()
 
-    async def wait_for_deletion(
-        self,
-        watch: Watch,
-        lease: KeptLease | None = None,
-        seconds: float | None = None,
-        *,
-        or_write: bool = False,
-    ) -> None:
-        """
-        Wait until `watch` reports a deletion or may have missed one, `lease` is lost,
-        or `seconds` have passed.  The caller must read the keys to learn which.
 
-        @param or_write: also end the wait when a key is written.
-        """
-        over = Flag(self.reactor)
-
-        async def follow() -> None:
-            try:
-                async with watch:
-                    async for event in watch:
-                        if or_write or isinstance(event, Delete):
-                            return
-            except Compacted:
-                return
-            finally:
-                over.set()
-
-        following = Task(self.reactor, follow())
-        try:
-            await wait_unless_lost(over, lease, seconds)
-        finally:
-            await following.stop()
-        await following.result()
-
-
-async def wait_unless_lost(
-    flag: Flag, lease: KeptLease | None, seconds: float | None = None
-) -> None:
-    """Wait for `flag` for at most `seconds`, and set it early if `lease` is lost."""
-    lost: Deferred[None] = Deferred() if lease is None else lease.when_lost()
+async def wait_unless_lost(flag: Flag, lease: KeptLease) -> None:
+    """Wait for `flag`, and set it early if `lease` is lost."""
+    lost = lease.when_lost()
     lost.addCallbacks(flag.set, lambda _: None)
     try:
-        await flag.wait(seconds)
+        await flag.wait()
     finally:
         lost.cancel()

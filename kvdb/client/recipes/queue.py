@@ -53,6 +53,7 @@ from kvdb.client.errors import (
     Unavailable,
 )
 from kvdb.client.fallbacks.addition import REFUSAL_STATUSES
+from kvdb.client.leased.following import follow
 from kvdb.client.leased.tasks import Flag, Overdue, Task, is_discarded, sleep
 from kvdb.client.leases import KeptLease, leased_key
 from kvdb.client.logs import logger
@@ -676,9 +677,8 @@ class WorkQueue:
                 continue
             idle_key = keys.idle + lease.id.encode()
             watch = self._client.watch(key=idle_key, since=idle_since, keys_only=True)
-            await self._context.wait_for_deletion(
-                watch, lease, min(left, RECOVERY_SECONDS)
-            )
+            renewer, seconds = leased_key(lease).renewer, min(left, RECOVERY_SECONDS)
+            await follow(self._context.reactor, watch, renewer, seconds)
             read = await self._client.txn([], [Get(idle_key)])
             idle_since = read.revision if read.results[0] else 0
 

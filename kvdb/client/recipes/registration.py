@@ -14,6 +14,7 @@ from contextlib import suppress
 from kvdb.client import arguments
 from kvdb.client.arguments import Bytes
 from kvdb.client.errors import ClientError, Conflict, LeaseLost, NotFound
+from kvdb.client.leased.following import follow
 from kvdb.client.leased.tasks import Flag, is_discarded
 from kvdb.client.leases import KeptLease, leased_key
 from kvdb.client.model import KeyValue, Omitted
@@ -92,9 +93,9 @@ class Registration(Service):
             report(
                 Conflict("the key is another's until it is deleted", record.revision)
             )
-            await self._context.wait_for_deletion(
-                self._context.client.watch(key=self.key, since=revision, keys_only=True)
-            )
+            client = self._context.client
+            watch = client.watch(key=self.key, since=revision, keys_only=True)
+            await follow(self._context.reactor, watch)
 
     async def _read(self) -> tuple[KeyValue | None, int]:
         """Return the key's record, if any, and the revision at which it was read."""

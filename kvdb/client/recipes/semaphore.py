@@ -21,13 +21,11 @@ Rules:
 
 from __future__ import annotations
 
-from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from kvdb.client import arguments
-from kvdb.client.errors import ClientError
-from kvdb.client.leased.renewer import RENEWALS
-from kvdb.client.leased.tasks import Task
+from kvdb.client.leased.following import Poll, always, follow
 from kvdb.client.leases import leased_key
 from kvdb.client.locks import Lock, is_contender
 from kvdb.client.model import KeyValue, Page
@@ -97,27 +95,16 @@ class Semaphore(Lock):
 
     async def _deletion_of(self, key: bytes, since: int, seconds: float | None) -> None:
         """Wait until a place may be free, the lease is lost, or `seconds` pass."""
-        context = self._context
-        # A watch on a member that hangs stays silent for longer than most leases last,
-        # so the keys are also read periodically.
-        period = self.lease.ttl / RENEWALS
+        client, leased = self._context.client, leased_key(self.lease)
+
+        async def has_changed() -> bool:
+            found = await client.get(key, default=None)
+            return found is None or found.revision > since
+
+        wait = partial(follow, self._reactor, lease=leased.renewer, seconds=seconds)
         if key == self._prefix:
-            watch = context.client.watch(key, since=since, keys_only=True)
-            seconds = period if seconds is None else min(seconds, period)
-            await context.wait_for_deletion(watch, self.lease, seconds)
-            return
-        watch = context.client.watch(key=key, since=since, keys_only=True)
-
-        async def poll() -> None:
-            while True:
-                await leased_key(self.lease).pause(period)
-                with suppress(ClientError):
-                    found = await context.client.get(key, default=None)
-                    if found is None or found.revision > since:
-                        return await watch.close()
-
-        polling = Task(context.reactor, poll())
-        try:
-            await context.wait_for_deletion(watch, self.lease, seconds, or_write=True)
-        finally:
-            await polling.stop()
+            watch = client.watch(key, since=since, keys_only=True)
+            await wait(watch, poll=Poll(always, leased.pause))
+        else:
+            watch = client.watch(key=key, since=since, keys_only=True)
+            await wait(watch, until=always, poll=Poll(has_changed, leased.pause))

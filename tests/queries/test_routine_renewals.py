@@ -1,0 +1,194 @@
+"""Which renewals wait to share a commit, on simulated members."""
+
+import pytest
+from twisted.internet.defer import Deferred
+from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
+
+from kvdb.client import Client
+from kvdb.common.api_limits import ROUTINE_WAIT_SECONDS
+from kvdb.etcd.messages import LeaseKeepAliveRequest
+from kvdb.queries import routine_renewals
+from kvdb.simulation.machine import CLIENT_PORT
+from kvdb.simulation.recipes.application import Application
+from kvdb.simulation.workload import grpc_calls
+from kvdb.simulation.workload.http_calls import Conversation
+from kvdb.store.commands import GrantLease
+from tests.simulation.stable import cluster_of
+
+ROUTINE = {"X-Kvdb-Routine": "true"}
+
+
+class Stream(grpc_calls.GrpcConnection):
+    def __init__(self, told):
+        super().__init__()
+        self.heard = told
+
+
+class Scene:
+    """Three members, and the responses to all requests in the order of arrival."""
+
+    def __init__(self):
+        self.cluster, self.leader = cluster_of(1, 3)
+        self.reactor = Application(self.cluster, 1).reactor
+        self.responses = []
+
+    def run(self, seconds):
+        self.cluster.run(self.cluster.timeline.now + seconds)
+
+    def grant(self, *ttls):
+        for lease, ttl in enumerate(ttls, 1):
+            self.leader.node.write(GrantLease(lease, ttl))
+        self.run(0.05)
+
+    def connect(self, kind, machine=None):
+        host, protocol = (machine or self.leader).reactor.host, kind(self._told)
+        connectProtocol(TCP4ClientEndpoint(self.reactor, host, CLIENT_PORT), protocol)
+        self.run(0.01)
+        return protocol
+
+    def _told(self, response):
+        self.responses.append(response)
+
+    def stream(self, timeout=0):
+        stream = self.connect(Stream)
+        stream.begin("etcdserverpb.Lease/LeaseKeepAlive", timeout)
+        return stream
+
+    def seconds_to_response(self):
+        count, begun = len(self.responses), self.cluster.timeline.now
+        while len(self.responses) == count:
+            assert self.cluster.timeline.now < begun + 5
+            self.run(0.005)
+        return self.cluster.timeline.now - begun
+
+    def send(self, lease=1, headers=ROUTINE, machine=None):
+        talk = self.connect(Conversation, machine)
+        talk.ask("POST", f"/_/leases/{lease:x}", b"", headers)
+
+    def post(self, headers=ROUTINE):
+        self.send(headers=headers)
+        seconds = self.seconds_to_response()
+        assert self.responses[-1].status == 200
+        return seconds
+
+    def waits(self, stream, lease=1):
+        stream.send(LeaseKeepAliveRequest(ID=lease))
+        seconds = self.seconds_to_response()
+        assert self.responses[-1].TTL, f"lease {lease} has ended"
+        return seconds > ROUTINE_WAIT_SECONDS
+
+
+@pytest.fixture
+def scene():
+    return Scene()
+
+
+@pytest.mark.parametrize(
+    ("ttl", "age", "headers", "waits"),
+    [
+        (5, 2, ROUTINE, True),
+        (4, 1, ROUTINE, False),
+        (5, 2.6, ROUTINE, False),
+        (5, 2, {}, False),
+        (5, 2, {"X-Kvdb-Routine": "false"}, False),
+    ],
+)
+def test_only_a_routine_renewal_with_time_left_waits(scene, ttl, age, headers, waits):
+    scene.grant(ttl)
+    scene.run(age)
+    expected = ROUTINE_WAIT_SECONDS * waits
+    assert expected < scene.post(headers) < expected + 0.05
+
+
+def test_the_renewals_of_all_members_share_few_entries(scene):
+    scene.grant(*[60] * 90)
+    before = scene.leader.node.store.applied_index
+    for lease in range(1, 91):
+        scene.send(lease, machine=scene.cluster.machines[1 + lease % 3])
+    scene.run(0.3)
+    assert [one.status for one in scene.responses] == [200] * 90
+    assert scene.leader.node.store.applied_index - before <= 8
+
+
+def test_nothing_waits_while_commits_are_slow(scene):
+    scene.grant(60)
+    for delay, expected in ((0.15, [True, False]), (0.001, [False, True])):
+        for machine in scene.cluster.machines.values():
+            machine.filesystem.sync_delay = delay
+        waits = [scene.post() > ROUTINE_WAIT_SECONDS + delay for _ in expected]
+        assert waits == expected
+
+
+def test_nothing_waits_at_an_overloaded_member(scene):
+    scene.grant(60)
+    scene.send()
+    scene.leader.node.note_pile_up(True)
+    assert scene.seconds_to_response() < 0.05
+
+
+def test_the_waiting_renewals_are_bounded(scene, monkeypatch):
+    monkeypatch.setattr(routine_renewals, "MAX_ROUTINE_RENEWALS", 2)
+    scene.grant(60)
+    scene.send()
+    assert scene.post() < 0.05
+
+
+@pytest.mark.parametrize("timeout", [0, 60])
+def test_a_stream_waits_after_its_first_renewal_without_a_deadline(scene, timeout):
+    scene.grant(10)
+    stream = scene.stream(timeout)
+    scene.run(3)
+    assert not scene.waits(stream)
+    scene.run(3)
+    assert scene.waits(stream) == (not timeout)
+
+
+@pytest.mark.parametrize(
+    ("is_session", "pause", "waits"),
+    [(False, 0.9, False), (False, 1.1, True), (True, 0.1, False), (True, 0.3, True)],
+)
+def test_no_renewal_waits_soon_after_a_response(
+    scene, monkeypatch, is_session, pause, waits
+):
+    more = [(b"hasleader", b"true")] * is_session
+    monkeypatch.setattr(grpc_calls, "_HEADERS", grpc_calls._HEADERS + more)
+    scene.grant(10, 10)
+    scene.run(3)
+    stream = scene.stream()
+    assert not scene.waits(stream, 1)
+    scene.run(pause)
+    assert scene.waits(stream, 2) == waits
+
+
+def test_a_stream_keeps_its_order(scene):
+    scene.grant(10, 4)
+    stream = scene.stream()
+    scene.waits(stream)
+    scene.run(3)
+    for lease in (1, 2):
+        stream.send(LeaseKeepAliveRequest(ID=lease))
+    scene.run(0.05)
+    assert [one.ID for one in scene.responses] == [1, 1, 2]
+
+
+@pytest.mark.parametrize("others_ttl", [10, 600])
+def test_a_loop_over_many_lasting_streams_loses_no_lease(scene, others_ttl):
+    streams = [scene.stream() for _ in range(100)]
+    scene.grant(*[others_ttl] * 99, 10)
+    for _ in range(4):
+        for lease, stream in enumerate(streams, 1):
+            scene.waits(stream, lease)
+        scene.run(2.5)
+    assert len(scene.leader.node.store.leases.by_id) == 100
+
+
+def test_the_waits_of_one_client_take_few_connections(scene):
+    client = Client(
+        scene.reactor, [f"http://{scene.leader.reactor.host}:{CLIENT_PORT}"]
+    )
+    before = len(scene.cluster.network.transports)
+    for _ in range(40):
+        Deferred.fromCoroutine(client.kept_lease(9).__aenter__())
+        scene.run(0.008)
+    scene.run(3.5)
+    assert 8 <= (len(scene.cluster.network.transports) - before) / 2 <= 12
