@@ -187,6 +187,8 @@ REACHED: Final = (
     "compactions by clients: done",
     "gRPC progress responses",
     "gRPC watch events",
+    "watch events confirmed",
+    "leases, routine renewal: done",
     "gRPC watch streams ended by a member",
     "gRPC watches ended by a compaction",
     "leases that ended at rest",

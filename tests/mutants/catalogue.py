@@ -61,6 +61,20 @@ MUTANTS: Final = (
         seed=8,
         mode="accidents",
     ),
+    Mutant(
+        "confirmations: a member that is cut off confirms a watch",
+        "rest/confirmations.py",
+        "yield lambda task: self._database.read_for(task, is_urgent=True)",
+        "pass",
+        seed=1,
+    ),
+    Mutant(
+        "confirmations: their arrival counts as the proof",
+        "client/network/watch_proof.py",
+        "moment = self._requested_at + seconds",
+        "moment = now",
+        tests="tests/client/leased/test_following.py -k flow_late",
+    ),
     # The recipes of the Python client.
     Mutant(
         "recipes: the holder of a lock resumes its lost lease",

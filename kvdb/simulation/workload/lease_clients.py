@@ -28,6 +28,7 @@ from kvdb.simulation.checks.outages import Outages
 from kvdb.simulation.workload.callers import Client
 from kvdb.simulation.workload.clients import Keyspace
 from kvdb.simulation.workload.grpc_calls import GrpcReply
+from kvdb.simulation.workload.http_calls import Conversation, Reply
 from kvdb.simulation.workload.request_forms import GRPC
 from kvdb.simulation.workload.transaction_clients import RequestHistory
 from kvdb.store.transaction import PutKey
@@ -144,6 +145,8 @@ class LeaseClient(Client):
         dice = self.random.random()
         if dice < 0.35:
             self._put(lease)
+        elif dice < 0.5:
+            self._renew_routinely(lease)
         elif dice < 0.8:
             self._renew(lease)
         else:
@@ -200,6 +203,24 @@ class LeaseClient(Client):
                 self._has_ended(lease)
 
         self._ask("KeepAlive", LeaseKeepAliveRequest(ID=lease.id), renewed)
+
+    def _renew_routinely(self, lease: KnownLease) -> None:
+        """Renew over HTTP, where a single request can ask to share a commit."""
+        sent, caller, usual = self.moment(), self.caller, self.caller.protocol
+
+        def answered(reply: Reply | None) -> None:
+            caller.hang_up()
+            caller.protocol, result = usual, self.result_of(reply)
+            self.counts[f"leases, routine renewal: {result.value}"] += 1
+            if result is Result.DONE:
+                lease.renewed = sent
+            elif result is Result.ABSENT:
+                self._has_ended(lease)
+            self.rest()
+
+        caller.hang_up()
+        caller.protocol, path = Conversation, f"/_/leases/{lease.id:x}"
+        caller.ask(("POST", path, b"", {"X-Kvdb-Routine": "true"}), answered)
 
     def _has_ended(self, lease: KnownLease) -> None:
         self.book.check_end(lease.id, self.moment())

@@ -26,7 +26,7 @@ from twisted.python.failure import Failure
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.peer.connection import QuietFactory
-from kvdb.simulation.checks.chronicle import Chronicle, KeyChange
+from kvdb.simulation.checks.chronicle import NO_MOMENT, Chronicle, KeyChange, Moment
 from kvdb.simulation.checks.linearizability import Violation
 from kvdb.simulation.machine import CLIENT_PORT, address
 from kvdb.simulation.network import SimulatedReactor
@@ -111,6 +111,17 @@ class WatchedRange:
                 f" {missing} is the next revision"
             )
         self.place = revision
+
+    def confirm(self, asked: Moment, seconds: float) -> None:
+        """
+        Check the server's claim that the watch, which was requested at `asked`, has
+        delivered all changes of the next `seconds`.
+        """
+        assert self.place is not None, "a confirmation before the start"
+        chronicle = self.chronicle
+        missing = chronicle.following(self.place, self.keys, chronicle.revision)
+        if missing and asked.seconds_until(chronicle.applied(missing)) < seconds:
+            raise Violation(f"a watch that lacks revision {missing} was confirmed")
 
     def forget(self) -> None:
         """
@@ -251,7 +262,7 @@ class SimulatedWatchStream(Protocol):
 
     def ask(self, target: str) -> None:
         """Send an HTTP GET request for `target` on the watcher's connection."""
-        request = f"GET {target} HTTP/1.1\r\nHost: kvdb\r\n"
+        request = f"GET {target} HTTP/1.1\r\nHost: kvdb\r\nX-Kvdb-Confirm-Ms: 1000\r\n"
         if self.authorization:
             request += f"Authorization: {self.authorization}\r\n"
         self.transport.write(f"{request}\r\n".encode())  # type: ignore[union-attr]
@@ -296,6 +307,7 @@ class EventWatcher(SimulatedWatcher):
     """
 
     forgotten: bool = False
+    _asked: Moment = NO_MOMENT
     _events: list[Told] = field(factory=list)
 
     @property
@@ -317,6 +329,7 @@ class EventWatcher(SimulatedWatcher):
             query["prefix"] = self.range.keys.low
         if self.range.place is not None:
             query["since"] = self.range.place
+        self._asked = self.range.chronicle.moment()
         stream.ask("/_/watch" + (f"?{urlencode(query)}" if query else ""))
 
     def answered(self, stream: SimulatedWatchStream, status: int, body: bytes) -> None:
@@ -353,6 +366,8 @@ class EventWatcher(SimulatedWatcher):
             self.hang_up()
         elif name == "ready":
             self.range.announce(data["revision"])
+        elif name == "confirmed":
+            self.range.confirm(self._asked, data["elapsed_ms"] / 1000)
         elif name == "progress":
             self.range.advance(data["revision"])
         else:
