@@ -32,6 +32,7 @@ from benchmarks.footprint import memory
 from benchmarks.goals import clear_losses, goals
 from benchmarks.goload import Goload
 from benchmarks.http_costs import http_costs
+from benchmarks.idle.suite import idle
 from benchmarks.load import MAX_KEYS, Skew
 from benchmarks.machine import machine, warnings
 from benchmarks.process import Failed
@@ -58,6 +59,7 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "scale": scale,
     "cliffs": cliffs,
     "recipes": recipes,
+    "idle": idle,
     "flood": flood,
     "slow": slow,
 }
@@ -72,6 +74,7 @@ _GOALS: Final[dict[str, object]] = {
         "memory",
         "cliffs",
         "recipes",
+        "idle",
         "flood",
         "slow",
     ),
@@ -88,7 +91,8 @@ PRESETS: Final[dict[str, dict[str, object]]] = {
         **_GOALS,
         "suites": (
             *("tls", "small-pages", "http", "renewals", "counts", "http-costs"),
-            *("client", "failover", "memory", "cliffs", "recipes", "flood", "slow"),
+            *("client", "failover", "memory", "cliffs", "recipes", "idle"),
+            *("flood", "slow"),
         ),
         "systems": ("kvdb", "etcd-http", "kvdb-grpc", "etcd-grpc"),
         "repetitions": 3,
@@ -112,6 +116,9 @@ QUICK: Final[dict[str, object]] = {
     "cliff_keys": 2000,
     "cliff_divisor": 20,
     "recipe_clients": (4,),
+    "idle_clients": (4,),
+    "secured_clients": 4,
+    "idle_seconds": 4,
     "flood_factors": (2.0,),
     "flood_seconds": 3,
     "cells": ("sync-0.1s", "link-100mbit"),
@@ -241,6 +248,13 @@ def parse(arguments: list[str] | None) -> Settings:
         type=_numbers,
         help="sizes of the fleet in the suite recipes",
     )
+    add(
+        "--idle-clients",
+        type=lambda text: tuple(map(_whole, text.split(","))),
+        help="sizes of the fleet in the suite idle",
+    )
+    add("--secured-clients", type=_number, help="of the idle fleet that is frozen")
+    add("--idle-seconds", type=_number, help="of each measurement in the suite idle")
     add("--flood-factors", type=_factors, help="multiples of the capacity to offer")
     add("--flood-seconds", type=_number, help="of each flood; at least 3")
     add(

@@ -16,6 +16,7 @@ from attrs import frozen
 
 from benchmarks import counts, footprint, http_costs, python_client
 from benchmarks.cliffs import pieces
+from benchmarks.idle import suite as idle
 from benchmarks.load import Kind, Load
 from benchmarks.rounds import (
     Measurement,
@@ -51,6 +52,9 @@ CLIENT_CPU: Final = 1.5
 
 MEMORY: Final = 0.5
 """The most resident memory of a member, divided by that of a member of etcd."""
+
+IDLE_BOUNDS: Final = {idle.CPU: 1.0, idle.SYNCS: 600, idle.REQUESTS: 43}
+"""The most that the largest idle fleet costs.  CPU time is divided by etcd's."""
 
 EXTRA_FAILURES: Final = 0.0
 """The most by which the percentage of failed requests in a slow cell exceeds etcd's."""
@@ -106,6 +110,7 @@ def goals(results: Results, settings: Settings) -> list[Goal]:
         *_client(results, settings),
         *_memory(results, settings),
         *_cliffs(results, settings),
+        *_idle(results, settings),
         *_floods(results),
         *_failures(results, settings),
     ]
@@ -215,6 +220,19 @@ def _memory(results: Results, settings: Settings) -> Iterator[Goal]:
         median_cost(results.costs, EtcdGrpc.name, row),
     )
     yield Goal(f"memory: {row} / {EtcdGrpc.name}", share, MEMORY, is_upper_bound=True)
+
+
+def _idle(results: Results, settings: Settings) -> Iterator[Goal]:
+    if idle.SUITE not in settings.suites:
+        return
+    for system in (KvdbGrpc.name, Kvdb.name):
+        for what, bound in IDLE_BOUNDS.items():
+            row = idle.row_name(what, max(settings.idle_clients))
+            found = median_cost(results.costs, system, row)
+            if what == idle.CPU:
+                found = _quotient(found, median_cost(results.costs, EtcdGrpc.name, row))
+                row += f" / {EtcdGrpc.name}"
+            yield Goal(f"idle, {system}: {row}", found, bound, is_upper_bound=True)
 
 
 def _cliffs(results: Results, settings: Settings) -> Iterator[Goal]:

@@ -1,5 +1,5 @@
 """
-The suite recipes: the rates of the Python client's recipes, and the size of a fleet.
+The suite recipes: the rates of the Python client's recipes.
 
 Each asyncio client stands for one process.  They all run in this process, and use three
 members with TLS.
@@ -23,15 +23,8 @@ from kvdb.client import TLS, ClientError, aio
 
 SUITE: Final = "recipes"
 
-RENEWAL_SECONDS: Final = 10 / 3
-"""The period of an idle process's requests, with the recipes' default TTL."""
-
 WARM_UP_SECONDS: Final = 0.03
 """The warm-up for each client of a fleet, whose first requests all come at once."""
-
-FLEET_CPU_SHARE: Final = 0.5
-"""The share of a CPU that an idle fleet may take from its busiest member.  The rest is
-needed after an outage."""
 
 Step = Callable[[], Awaitable[object]]
 
@@ -58,7 +51,7 @@ OPERATIONS: Final[dict[str, Callable[[aio.Client, int], Step]]] = {
     "put": lambda client, number: partial(client.put, f"/put/{number}", "v"),
     "addition": lambda client, _: client.counter("/counter").add,
     "own lock": lambda client, number: _locking(client, f"/own/{number}"),
-    "shared lock": lambda client, _: _locking(client, "/shared"),
+    "one lock": lambda client, _: _locking(client, "/shared"),
     "job": _working,
 }
 """Maps each operation to what prepares it for a client and that client's number."""
@@ -88,11 +81,6 @@ async def _measure(run: Run, system: Kvdb) -> None:
                 steps = [OPERATIONS[name](one, n) for n, one in enumerate(clients)]
                 rate = await _rate(steps, settings.seconds)
                 record(f"{name}, fleet of {size}", "a second", number, rate)
-    size = max(settings.recipe_clients)
-    async with _fleet(system, size) as clients:
-        cpus = await _idle_cpus(system, clients, settings.rounds * RENEWAL_SECONDS)
-    record(f"busiest member, idle fleet of {size}", "% of a CPU", 1, 100 * cpus)
-    record("idle fleet for half a CPU", "processes", 1, size * FLEET_CPU_SHARE / cpus)
 
 
 @asynccontextmanager
@@ -126,31 +114,3 @@ async def _rate(steps: Sequence[Step], seconds: float) -> float:
 
     await asyncio.gather(*map(repeat, steps))
     return count / seconds
-
-
-async def _idle_cpus(
-    system: Kvdb, clients: Sequence[aio.Client], seconds: float
-) -> float:
-    """
-    Give each client a registration, a mapping and a place in one election, and return
-    the CPUs that the busiest member then uses.
-    """
-    campaigns = []
-    try:
-        for number, client in enumerate(clients):
-            await client.registration(f"/services/{number}", "address").start()
-            await client.watched_mapping("/config/").start()
-            leading = client.lead("/leader", lambda leadership: leadership.wait())
-            campaigns.append(asyncio.ensure_future(leading))
-            # Renewals that came in step would share their entries, and cost less.
-            await asyncio.sleep(RENEWAL_SECONDS / len(clients))
-        before = system.usage()
-        await asyncio.sleep(seconds)
-        used = [one.since(before[name]) for name, one in system.usage().items()]
-        if await clients[0].count("/leader/") != len(clients):
-            raise Failed("the idle fleet has lost a lease")
-        return max(one.cpu_seconds for one in used) / seconds
-    finally:
-        for campaign in campaigns:
-            campaign.cancel()
-        await asyncio.gather(*campaigns, return_exceptions=True)

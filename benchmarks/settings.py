@@ -15,7 +15,7 @@ from benchmarks.slow.cells import CELLS
 
 SUITES: Final = (
     *("tls", "small-pages", "http", "renewals", "counts", "http-costs", "client"),
-    *("failover", "memory", "scale", "cliffs", "recipes", "flood", "slow"),
+    *("failover", "memory", "scale", "cliffs", "recipes", "idle", "flood", "slow"),
 )
 """In the order in which they run."""
 
@@ -41,6 +41,9 @@ class Settings:
         follow from `cliff_keys`, for a short trial.
     @ivar probe: whether another client measures small puts while each piece runs.
     @ivar recipe_clients: the sizes of the fleet in the suite recipes.
+    @ivar idle_clients: the sizes of the fleet in the suite idle.
+    @ivar secured_clients: the size of the idle fleet with TLS and a role.
+    @ivar idle_seconds: for how long each idle fleet is measured.
     @ivar flood_factors: the rates of the suite flood, as multiples of the capacity.
     @ivar flood_seconds: the duration of each flood.
     @ivar flood_etcd_percent: the share of the time for which etcd's members run in the
@@ -75,6 +78,9 @@ class Settings:
     cliff_divisor: int = 1
     probe: bool = False
     recipe_clients: tuple[int, ...] = (1, 10, 100)
+    idle_clients: tuple[int, ...] = (0, 10, 100, 300)
+    secured_clients: int = 200
+    idle_seconds: int = 10
     flood_factors: tuple[float, ...] = (1.5, 2.0, 3.0)
     flood_seconds: int = 15
     flood_etcd_percent: int = 60

@@ -44,6 +44,7 @@ type settings struct {
 	divisor                                 int
 	floodFactor                             float64
 	capacitySeconds, bystanders, ttl        int
+	idleClients                             int
 	probes                                  bool
 	seed                                    int64
 }
@@ -197,6 +198,9 @@ func run(s *settings) error {
 	if s.floodFactor > 0 {
 		return runFlood(s)
 	}
+	if s.idleClients > 0 {
+		return runIdleFleet(s)
+	}
 	if s.bystanders > 0 {
 		return runBystanders(s)
 	}
@@ -250,7 +254,8 @@ func main() {
 	flag.IntVar(&s.capacitySeconds, "capacity-seconds", 5, "with -flood: of the closed loop before it")
 	flag.IntVar(&s.bystanders, "bystanders", 0, "hold this many sessions until standard input ends")
 	flag.StringVar(&s.floodLoad, "flood-load", "", "with -flood: run a cell of the flood check with this load")
-	flag.IntVar(&s.ttl, "ttl", 0, "of the bystanders' sessions, in seconds; 0 for 5 to 10")
+	flag.IntVar(&s.idleClients, "idle", 0, "run this many idle clients until standard input ends")
+	flag.IntVar(&s.ttl, "ttl", 0, "of all sessions, in seconds; with -bystanders, 0 for 5 to 10")
 	flag.Parse()
 	if s.callers == 0 {
 		s.callers = s.connections
