@@ -1,7 +1,7 @@
 # make run starts a cluster of three members on this machine; make test runs all checks.
 
 # Chosen when it is first needed.
-PYTHON ?= $(eval PYTHON := $(shell python3 scripts/choose_python.py))$(PYTHON)
+PYTHON ?= $(eval PYTHON := $(shell python3 scripts/choose_python.py $(ENV)))$(PYTHON)
 ENV := .venv
 BIN := $(ENV)/bin
 RUNS := $(ENV)/.runs
@@ -25,7 +25,7 @@ ONLY ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help env run stop start status test slow lowest trial lint types unit quick conformance sim mixed-python fuzz crashes chaos leases mutants \
-	soak etcd-judges machines containers bench docs reference screenshots release format clean
+	soak etcd-judges machines containers bench docs reference screenshots kvdbctl release format clean
 
 help:  ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*##/\t/' | expand -t 14
@@ -34,9 +34,11 @@ help:  ## List the targets.
 # style and types too; for everything else.
 # The environment takes pip from the one that makes it, where that is new enough, and
 # compiles a file when it is first imported: most never are.
-PIP = $(shell $(PYTHON) -c 'import pip; exit(int(pip.__version__.split(".")[0]) < 23)' \
+MAKERS_PIP = $(shell $(PYTHON) -c 'import pip; exit(int(pip.__version__.split(".")[0]) < 23)' \
 	2>/dev/null && echo $(PYTHON) -m pip --python $(BIN)/python || \
 	echo $(BIN)/python -m pip)
+# An environment that has its own pip needs no search for a Python, which could fetch one.
+PIP = $(if $(wildcard $(BIN)/pip),$(BIN)/python -m pip,$(MAKERS_PIP))
 INSTALL = $(PIP) install --quiet --disable-pip-version-check --no-compile
 # What nodes and kvdbctl always import is compiled now, on two processors.
 COMPILE = $(BIN)/python -c 'import kvdb.server.service' & $(BIN)/python -c \
@@ -190,12 +192,17 @@ screenshots: $(ALL)  ## Update the dashboard's screenshots in docs/images (requi
 bench: $(ALL)  ## Benchmark kvdb against etcd: make bench BENCH="--quick".
 	@$(BIN)/python -m benchmarks $(BENCH)
 
+kvdbctl: $(RUNS)  ## Build dist/kvdbctl, one file that needs only Python 3.11 or later.
+	@$(BIN)/python scripts/one_file/build.py dist/kvdbctl
+
 release: $(ALL)  ## Build and check the distributions in dist/, with a short simulation, chaos and floods.
 	@rm -rf dist
 	@$(INSTALL) -e '.[release]'
 	@$(BIN)/python scripts/build_release.py dist
 	@$(BIN)/python -m twine check --strict dist/*
+	@$(MAKE) --no-print-directory kvdbctl
 	@RELEASE=dist $(BIN)/python -m pytest -q -n 2 tests/end_to_end/test_install.py \
+		tests/end_to_end/test_one_file.py \
 		tests/end_to_end/test_mixed_versions.py tests/releases/test_*.py tests/releases/from_git.py
 	@$(MAKE) --no-print-directory sim SEEDS=100
 	@$(MAKE) --no-print-directory chaos MINUTES=5

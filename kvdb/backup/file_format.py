@@ -32,7 +32,6 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from attrs import define, field, frozen
-from google_crc32c import value as crc32c
 
 from kvdb.bolt.pages import begins_bolt_file
 
@@ -83,6 +82,13 @@ class BackupHeader:
     time_ms: int
 
 
+def _crc32c(data: bytes) -> int:
+    # The one-file kvdbctl lacks this extension, and must still recognize a backup.
+    import google_crc32c
+
+    return int(google_crc32c.value(data))
+
+
 def encode_header(header: BackupHeader) -> bytes:
     """Encode the header of a backup."""
     fixed = _HEADER.pack(
@@ -95,7 +101,7 @@ def encode_header(header: BackupHeader) -> bytes:
         header.compacted_revision,
         header.time_ms,
     )
-    return fixed + _CRC.pack(crc32c(fixed))
+    return fixed + _CRC.pack(_crc32c(fixed))
 
 
 def decode_header(data: bytes, *, or_later: bool = False) -> BackupHeader:
@@ -115,7 +121,7 @@ def decode_header(data: bytes, *, or_later: bool = False) -> BackupHeader:
         raise BadBackup("not a kvdb backup: its header is missing")
     _, version, *numbers = _HEADER.unpack_from(data)
     (checksum,) = _CRC.unpack_from(data, _HEADER.size)
-    is_whole = checksum == crc32c(data[: _HEADER.size])
+    is_whole = checksum == _crc32c(data[: _HEADER.size])
     if not is_whole and version == BACKUP_FORMAT:
         raise BadBackup("the backup's header (its first 62 bytes) is damaged")
     if not is_whole:
@@ -143,7 +149,7 @@ def backup_pieces(header: BackupHeader, chunks: Iterator[bytes]) -> Iterator[byt
     digest.update(piece)
     yield piece
     for chunk in chunks:
-        piece = _CHUNK.pack(len(chunk), crc32c(chunk)) + chunk
+        piece = _CHUNK.pack(len(chunk), _crc32c(chunk)) + chunk
         digest.update(piece)
         yield piece
     yield _END.pack(0, digest.digest())
@@ -230,7 +236,7 @@ class BackupReader:
         place = self._offset
         piece = self._consume(_CHUNK.size + length)
         chunk = piece[_CHUNK.size :]
-        if _CHUNK.unpack_from(piece)[1] != crc32c(chunk):
+        if _CHUNK.unpack_from(piece)[1] != _crc32c(chunk):
             raise BadBackup(f"the chunk at byte {place} is damaged")
         return chunk
 

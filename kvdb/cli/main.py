@@ -40,6 +40,7 @@ from kvdb.cli.runtime.session import Job, NotWritten, Session, ShortJob
 from kvdb.cli.runtime.signals import handle_signals, status_of
 from kvdb.client import errors
 from kvdb.common.escaping import shell_word
+from kvdb.common.manual import manual_page
 from kvdb.common.saved_text import lookalike_hint
 from kvdb.former_names import keep_former_names
 from kvdb.transfer.caller import Readable
@@ -124,6 +125,8 @@ def read(arguments: Sequence[str], streams: StandardStreams) -> ParsedCommand | 
         return USAGE
     except click.ClickException as error:
         return fail(USAGE, _usage(error))
+    except ModuleNotFoundError as error:
+        return fail(USAGE, _missing(error))
     except click.Abort:
         return INTERRUPTED
     except BrokenPipeError:
@@ -139,6 +142,16 @@ def read(arguments: Sequence[str], streams: StandardStreams) -> ParsedCommand | 
     if callable(result):
         return ParsedCommand(result, kept)
     return result if isinstance(result, int) else DONE
+
+
+def _missing(error: ModuleNotFoundError) -> str:
+    """Explain a module that the one-file `kvdbctl`, or a broken installation, lacks."""
+    if error.name and error.name.partition(".")[0] in sys.stdlib_module_names:
+        return f"this needs a Python that has the module {error.name}"
+    return (
+        f"this needs the full installation of kvdb ({error.name} is missing): see"
+        f" {manual_page('guides/install.md')}"
+    )
 
 
 def _usage(error: click.ClickException) -> str:
@@ -166,6 +179,8 @@ async def perform(
         client = make(asked.kept, reactor)
     except click.UsageError as error:
         return streams.fail(USAGE, _usage(error), as_json)
+    except ModuleNotFoundError as error:
+        return streams.fail(USAGE, _missing(error), as_json)
     session = Session(
         reactor,
         client,
@@ -188,6 +203,8 @@ async def perform(
         return streams.fail(USAGE, error.format_message(), as_json)
     except ValueError as error:
         return streams.fail(USAGE, str(error), as_json)
+    except ModuleNotFoundError as error:
+        return streams.fail(USAGE, _missing(error), as_json)
     except NotWritten as error:
         return streams.fail(NOT_WRITTEN, str(error), as_json)
     except BrokenPipeError:

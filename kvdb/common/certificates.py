@@ -8,17 +8,26 @@ Rules:
 * Each name in a certificate is checked alone: an invalid one matches nothing, and does
   not affect the others.
 * A host name with a trailing dot is the same name as without it.
+* Matching needs no `cryptography`, which the one-file `kvdbctl` lacks.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from ipaddress import ip_address
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from cryptography import x509
-from cryptography.x509.oid import NameOID
-from service_identity import CertificateError
+from service_identity.exceptions import CertificateError
 from service_identity.hazmat import DNS_ID, DNSPattern
+
+if TYPE_CHECKING:
+    from cryptography import x509
+
+Names = Sequence[tuple[str, str]]
+"""The kinds and texts of a certificate's alternative names, as `ssl` gives them."""
+
+_DNS: Final = "DNS"
+_ADDRESS: Final = "IP Address"
 
 MAX_SHOWN_NAMES: Final = 10
 """Maximum number of a certificate's names in a message."""
@@ -38,25 +47,29 @@ def common_name(certificate: x509.Certificate) -> str | None:
     That is the most specific one, and the first in the notation of RFC 4514: `alice` in
     `CN=alice,CN=Users,DC=example`.
     """
+    from cryptography.x509.oid import NameOID
+
     names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     return str(names[-1].value) if names else None
 
 
-def valid_for(certificate: x509.Certificate, host: str) -> bool:
+def valid_for(certificate: x509.Certificate | Names, host: str) -> bool:
     """Whether a certificate's subject alternative names hold `host` (RFC 9525)."""
     try:
         names = _alternative_names(certificate)
         if _is_address(host):
             # The zone of an IPv6 address means something on this machine only.
-            return x509.IPAddress(ip_address(host.partition("%")[0])) in names
+            return (_ADDRESS, str(ip_address(host.partition("%")[0]))) in names
         wanted = DNS_ID(host.removesuffix("."))
     except ValueError:
         return False
-    patterns = (_pattern(name) for name in names if isinstance(name, x509.DNSName))
+    patterns = (_pattern(name) for kind, name in names if kind == _DNS)
     return any(one is not None and wanted.verify(one) for one in patterns)
 
 
-def shown_names(certificate: x509.Certificate, other: bytes = b"") -> list[bytes]:
+def shown_names(
+    certificate: x509.Certificate | Names, other: bytes = b""
+) -> list[bytes]:
     """
     Return the first `MAX_SHOWN_NAMES` alternative names of a certificate, unescaped,
     for a message.  A DNS name that can match no host, such as an IP address, is marked
@@ -68,25 +81,35 @@ def shown_names(certificate: x509.Certificate, other: bytes = b"") -> list[bytes
     names = []
     ordered = sorted(  # host names first, and addresses last
         _alternative_names(certificate),
-        key=lambda one: isinstance(one, x509.IPAddress) - isinstance(one, x509.DNSName),
+        key=lambda one: (one[0] == _ADDRESS) - (one[0] == _DNS),
     )
-    for name in ordered[:MAX_SHOWN_NAMES]:
-        shown = other
-        if isinstance(name, x509.DNSName | x509.IPAddress):
-            shown = str(name.value).encode().lower()
-        if isinstance(name, x509.DNSName) and _pattern(name) is None:
+    for kind, name in ordered[:MAX_SHOWN_NAMES]:
+        shown = name.encode().lower() if kind in (_DNS, _ADDRESS) else other
+        if kind == _DNS and _pattern(name) is None:
             shown = b"the invalid DNS name " + shown
         if shown:
             names.append(shown[:MAX_SHOWN_BYTES])
     return names
 
 
-def _alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
+def _alternative_names(certificate: x509.Certificate | Names) -> Names:
     """
     Return the subject alternative names of a certificate.
 
     @raise ValueError: the certificate's names cannot be read.
     """
+    if isinstance(certificate, Sequence):
+        return [
+            (
+                kind,
+                str(ip_address(name))
+                if kind == _ADDRESS and _is_address(name)
+                else name,
+            )
+            for kind, name in certificate
+        ]
+    from cryptography import x509
+
     try:
         extensions = certificate.extensions
         found = extensions.get_extension_for_class(x509.SubjectAlternativeName)
@@ -94,16 +117,17 @@ def _alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
         return []
     except (x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
         raise ValueError(str(error)) from None
-    return list(found.value)
+    kinds = {x509.DNSName: _DNS, x509.IPAddress: _ADDRESS}
+    return [(kinds.get(type(name), ""), str(name.value)) for name in found.value]
 
 
-def _pattern(name: x509.DNSName) -> DNSPattern | None:
+def _pattern(name: str) -> DNSPattern | None:
     """
     Return the pattern of hosts that a certificate's DNS name matches; None if the name
     is invalid.
     """
     try:
-        return DNSPattern.from_bytes(name.value.removesuffix(".").encode())
+        return DNSPattern.from_bytes(name.removesuffix(".").encode())
     except CertificateError:
         return None
 

@@ -44,6 +44,7 @@ from kvdb.deploy.files import PUBLIC_MODE, move_aside, new_tree, read_text, writ
 from kvdb.deploy.hosts import parse_hosts
 from kvdb.deploy.machine_users import own_user
 from kvdb.deploy.record import (
+    RECORD_FILE,
     Machine,
     Record,
     parse_peer_address,
@@ -66,7 +67,6 @@ from kvdb.deploy.unit_edits import with_stamp
 from kvdb.former_names import keep_former_names
 
 ADMIN_NAME: Final = "admin"
-RECORD_FILE: Final = "cluster.toml"
 CA_KEY_FILE: Final = "ca.key"
 PASSWORD_FILE: Final = "password"
 VERSIONS_FILE: Final = "versions.txt"
@@ -154,14 +154,6 @@ def create_cluster(
             amend(Administrator(admin, now))
         Administrator(admin, now).refresh()
     return Administrator(path / ADMIN_NAME, now)
-
-
-def administrator_path(profile: Path | None) -> Path | None:
-    """Return the administrator's directory that holds the file `profile`, if any."""
-    if profile is None:
-        return None
-    directory = profile.resolve().parent
-    return directory if (directory / RECORD_FILE).is_file() else None
 
 
 @contextmanager

@@ -30,7 +30,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from kvdb.deploy import options, templates
-from kvdb.deploy.administrator import ADMIN_NAME, RECORD_FILE
+from kvdb.deploy.administrator import ADMIN_NAME
 from kvdb.deploy.authority import read_certificates, read_pair
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.files import (
@@ -41,7 +41,7 @@ from kvdb.deploy.files import (
     write_file,
 )
 from kvdb.deploy.hosts import is_local, parse_host
-from kvdb.deploy.record import read_toml
+from kvdb.deploy.record import RECORD_FILE, read_toml
 from kvdb.deploy.system import System
 from kvdb.deploy.templates import (
     ACCOUNTS_FILE,

@@ -18,6 +18,8 @@ from kvdb.deploy.errors import DeployError
 from kvdb.deploy.files import read_text
 from kvdb.deploy.hosts import bracketed, parse_host
 
+RECORD_FILE: Final = "cluster.toml"
+
 MAX_VALID_DAYS: Final = 36500
 """
 The longest validity of a certificate, in days.  No certificate outlasts its CA, so this
@@ -322,3 +324,11 @@ def _check_fields(
 
 def _with_underscores(table: Mapping[str, Any]) -> dict[str, Any]:
     return {name.replace("-", "_"): value for name, value in table.items()}
+
+
+def administrator_path(profile: Path | None) -> Path | None:
+    """Return the administrator's directory that holds the file `profile`, if any."""
+    if profile is None:
+        return None
+    directory = profile.resolve().parent
+    return directory if (directory / RECORD_FILE).is_file() else None

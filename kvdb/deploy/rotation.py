@@ -23,12 +23,12 @@ from datetime import timedelta
 from enum import IntEnum
 from typing import Final
 
-from kvdb.deploy.administrator import CA_KEY_FILE, RECORD_FILE, Administrator
+from kvdb.deploy.administrator import CA_KEY_FILE, Administrator
 from kvdb.deploy.authority import KeyPair, certificates_pem, new_authority, read_pair
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.files import PUBLIC_MODE, write_file
 from kvdb.deploy.probe import NoAnswer, Probe
-from kvdb.deploy.record import Machine
+from kvdb.deploy.record import RECORD_FILE, Machine
 from kvdb.deploy.templates import CA_FILE
 
 NEW_CA_FILE: Final = "new-ca.pem"

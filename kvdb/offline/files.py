@@ -200,3 +200,15 @@ class ReadOnlyFileSystem:
             why = "its file system has no locks: copy the directory to a local disk"
             raise OSError(error.errno, why, path) from None
         return SharedLock(path, fd)
+
+
+def etcd_member_directory(path: str) -> str | None:
+    """
+    Find etcd's directory `member`, given that directory, its parent, or its database.
+    Return None for any other path.
+    """
+    if not is_directory(path):
+        real = os.path.realpath(path)
+        return real.removesuffix("/snap/db") if real.endswith("/snap/db") else None
+    members = (f"{path}/member", path)
+    return next((one for one in members if exists(f"{one}/snap/db")), None)

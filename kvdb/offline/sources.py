@@ -47,7 +47,7 @@ from kvdb.backup.storage.interface import Storage
 from kvdb.backup.storage.patience import Patience
 from kvdb.bolt.pages import begins_bolt_file
 from kvdb.offline.directory import UnusableDirectory
-from kvdb.offline.files import exists, is_directory
+from kvdb.offline.files import etcd_member_directory, is_directory
 from kvdb.wal.filesystem import DirectoryInUse
 
 _OTHER_FILES: Final = {
@@ -184,15 +184,3 @@ class _DecryptedFile(PieceFile):
 
     def fileno(self) -> int:
         return self._descriptor
-
-
-def etcd_member_directory(path: str) -> str | None:
-    """
-    Find etcd's directory `member`, given that directory, its parent, or its database.
-    Return None for any other path.
-    """
-    if not is_directory(path):
-        real = os.path.realpath(path)
-        return real.removesuffix("/snap/db") if real.endswith("/snap/db") else None
-    members = (f"{path}/member", path)
-    return next((one for one in members if exists(f"{one}/snap/db")), None)

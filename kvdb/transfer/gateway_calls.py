@@ -84,15 +84,16 @@ async def try_long_value(client: Client, key: bytes, length: int) -> None:
 
     @raise BadRequest: an unconditional `put_long_value` would be refused.
     """
-    from kvdb.etcd.messages import TxnRequest  # slow to import, and rarely needed
-
     # etcd's API counts the framing of a transaction, but not that of a single put.
-    request = TxnRequest()
-    put = request.failure.add().request_put
-    put.key, put.value = key, bytes(length)
-    framing = request.ByteSize() - len(key) - length
+    put = _field_bytes(len(key)) + _field_bytes(length)
+    framing = _field_bytes(_field_bytes(put)) - len(key) - length
     fields = {"key": key, "value": bytes(max(length - framing, 0))}
     await _send_value(client, "kv/txn", {"failure": [{"request_put": fields}]}, length)
+
+
+def _field_bytes(length: int) -> int:
+    """The size of a protobuf field with so many bytes, its tag and its length."""
+    return 1 + (length.bit_length() + 6) // 7 + length
 
 
 async def _send_value(

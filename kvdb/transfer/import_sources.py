@@ -10,6 +10,7 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
+from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -20,6 +21,7 @@ from kvdb.backup.storage.destination import is_continuous
 from kvdb.backup.storage.patience import Patience
 from kvdb.client.errors import Refused
 from kvdb.common.escaping import escaped, printable
+from kvdb.offline.files import etcd_member_directory
 from kvdb.transfer.backup_target import check_time_reached, is_of_cluster, own_history
 from kvdb.transfer.caller import Caller, Readable
 from kvdb.transfer.file_source import (
@@ -126,9 +128,6 @@ def _directory_format(path: str, kind: Format | None) -> Format | None:
     """The format of a directory; None if it cannot have the format `kind`."""
     if kind in (Format.DIRECTORY, Format.BACKUP):
         return kind
-    # Imported here, because it loads RocksDB.
-    from kvdb.offline.sources import etcd_member_directory
-
     if kind in (None, Format.ETCD) and etcd_member_directory(path) is not None:
         return Format.ETCD
     if kind is not None:
@@ -142,13 +141,19 @@ def _spooled(
     """
     Copy a pipe to a temporary file, because readers seek, and return the file and a
     path to it.  The file has no name, so nothing remains of it even after a kill.
+    On a read-only file system the copy is in memory, and its path is empty.
 
     The copy is cut short if its reader will refuse its format or its size anyway.
 
     @raise Refused: the copy would take more than half of the free space.
     """
-    file = cleanup.enter_context(tempfile.TemporaryFile())
-    directory, data = tempfile.gettempdir(), stream.read(DETECTION_BYTES)
+    file: BinaryIO
+    try:
+        directory = tempfile.gettempdir()
+        file = cleanup.enter_context(tempfile.TemporaryFile())
+    except FileNotFoundError:  # the file system is read-only
+        directory, file = "", BytesIO()
+    data = stream.read(DETECTION_BYTES)
     kind = kind or detect_format(source, data)
     is_limited = not may_be_large(kind, data)
     while data:
@@ -157,7 +162,13 @@ def _spooled(
             break
         if is_limited and file.tell() > MAX_DOCUMENT_BYTES:
             break
-        if file.tell() > shutil.disk_usage(directory).free:
+        if not directory and file.tell() > MAX_DOCUMENT_BYTES:
+            raise Refused(
+                "no directory for temporary files is writable, and the input exceeds"
+                f" {MAX_DOCUMENT_BYTES >> 20} MiB in memory",
+                hint="Import a regular file, or set TMPDIR to a writable directory.",
+            )
+        if directory and file.tell() > shutil.disk_usage(directory).free:
             raise Refused(
                 f"the input has more than {file.tell() >> 20} MiB, which is half of the"
                 f" free space in {printable(directory)}",
@@ -165,7 +176,7 @@ def _spooled(
             )
         data = stream.read(DETECTION_BYTES)
     file.seek(0)
-    return file, f"/dev/fd/{file.fileno()}"
+    return file, f"/dev/fd/{file.fileno()}" if directory else ""
 
 
 async def open_stored(
@@ -198,6 +209,8 @@ async def open_stored(
                 # Imported here, because it loads RocksDB.
                 from kvdb.transfer.backup_source import backup_source
 
+                if not stored.location:
+                    raise InvalidInput("a backup needs a writable directory in TMPDIR")
                 status = None
                 if is_continuous(stored.location):
                     status = await session.client.status()

@@ -3,9 +3,10 @@
 import pytest
 from cryptography import x509
 
-from kvdb.deploy.administrator import RECORD_FILE, Administrator
+from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.authority import read_certificates
 from kvdb.deploy.errors import DeployError
+from kvdb.deploy.record import RECORD_FILE
 from kvdb.deploy.templates import MEMBER_PAIR
 
 

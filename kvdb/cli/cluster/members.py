@@ -103,12 +103,14 @@ def _recorded_machines() -> RecordedMachines | None:
     profile = profile_path(kept)
     if profile is None:
         return None
-    # These load cryptography, which a command without a profile should not pay for.
-    from kvdb.cli.cluster.recorded_machines import RecordedMachines
-    from kvdb.deploy.administrator import administrator_path
+    from kvdb.deploy.record import administrator_path
 
-    path = administrator_path(profile)
-    return None if path is None else RecordedMachines(path, is_json(kept))
+    if (path := administrator_path(profile)) is None:
+        return None
+    # This loads cryptography, which only an administrator's command should need.
+    from kvdb.cli.cluster.recorded_machines import RecordedMachines
+
+    return RecordedMachines(path, is_json(kept))
 
 
 _PORT_OPTION: Final = click.option(

@@ -123,7 +123,7 @@ def status(check: bool = False) -> Job:
 
 def _local_findings() -> list[str]:
     """Return the findings about the certificates on this machine."""
-    # This loads cryptography, which the other commands should not pay for.
+    # This loads ssl, which the other commands should not pay for.
     from kvdb.cli.cluster.client_certificates import certificate_findings
 
     options = click.get_current_context().ensure_object(dict)

@@ -26,13 +26,7 @@ from kvdb.cli.runtime.offline_command import (
     offline_command,
 )
 from kvdb.cli.runtime.options import FILE_NAME, Amount, profile_path
-from kvdb.deploy.administrator import (
-    ADMIN_NAME,
-    RECORD_FILE,
-    Administrator,
-    administrator_path,
-    open_administrator,
-)
+from kvdb.deploy.administrator import ADMIN_NAME, Administrator, open_administrator
 from kvdb.deploy.apply.connection import Connection, Remote
 from kvdb.deploy.apply.plan import Choices, Contents, Plan
 from kvdb.deploy.apply.recovery import Recovery
@@ -45,6 +39,7 @@ from kvdb.deploy.hosts import parse_host
 from kvdb.deploy.install import Action
 from kvdb.deploy.instructions import USUAL_OUTPUT_DIR
 from kvdb.deploy.probe import NoAnswer, Probe
+from kvdb.deploy.record import RECORD_FILE, administrator_path
 
 _USUAL_PLACES: Final = (f"{USUAL_OUTPUT_DIR}/{ADMIN_NAME}", ADMIN_NAME, ".")
 """Where the administrator's directory is looked for, if no profile is named."""

@@ -12,6 +12,7 @@ from typing import Final
 import click
 from cryptography import x509
 
+from kvdb.cli.cluster.client_certificates import CLIENT_EXPIRY_NOTICE
 from kvdb.cli.machines.init import VALID_DAYS
 from kvdb.cli.runtime.console import DONE, FAILED, table
 from kvdb.cli.runtime.next_steps import print_steps
@@ -27,7 +28,6 @@ from kvdb.common.certificates import common_name
 from kvdb.deploy import rotation
 from kvdb.deploy.administrator import (
     Administrator,
-    administrator_path,
     open_administrator,
 )
 from kvdb.deploy.authority import read_certificates
@@ -41,15 +41,12 @@ from kvdb.deploy.instructions import (
     uses_apply,
 )
 from kvdb.deploy.probe import NoAnswer, Probe
-from kvdb.deploy.record import MAX_VALID_DAYS, Machine
+from kvdb.deploy.record import MAX_VALID_DAYS, Machine, administrator_path
 from kvdb.deploy.rotation import Step
 from kvdb.deploy.templates import CA_FILE, CLIENT_PAIR, MEMBER_PAIR, MEMBER_UNIT
 
 ROTATION_POLL_SECONDS: Final = 1.0
 """Seconds between two checks whether the members have finished a step of a rotation."""
-
-CLIENT_EXPIRY_NOTICE: Final = timedelta(days=60)
-"""How long before a client's certificate expires `kvdbctl` mentions it, at most."""
 
 _STEP_TITLES: Final = {
     Step.TRUST: "trust both the old and the new CA",

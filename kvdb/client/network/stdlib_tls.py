@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import socket
 import ssl
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from ipaddress import ip_address
 from select import POLLIN, POLLOUT
@@ -120,32 +120,29 @@ def shake_hands(secured: ssl.SSLSocket, host: str) -> int:
         return POLLOUT
     except ssl.SSLCertVerificationError as error:
         raise Untrusted.by_openssl(error.verify_code).no_response() from None
-    if not _names_exactly(secured, host):
-        # Only wildcards and errors need these modules, which are slow to import.
+    try:
+        certificate: dict[str, Any] = secured.getpeercert() or {}
+    except (ValueError, ssl.SSLError):
+        raise Untrusted("cannot be read").no_response() from None
+    names = certificate.get("subjectAltName", ())
+    if not _names_exactly(names, host):
+        # Only wildcards and errors need this module, which is slow to import.
         with late_imports:
-            from cryptography import x509
-
             from kvdb.common.certificates import shown_names, valid_for
 
-        try:
-            found = x509.load_der_x509_certificate(secured.getpeercert(True) or b"")
-            if not valid_for(found, host):
-                names = shown_names(found, b"not a host name")
-                raise Untrusted.for_hosts(names).no_response()
-        except (ValueError, x509.InvalidVersion):
-            raise Untrusted("cannot be read").no_response() from None
+        if not valid_for(names, host):
+            shown = shown_names(names, b"not a host name")
+            raise Untrusted.for_hosts(shown).no_response()
     return 0
 
 
-def _names_exactly(secured: ssl.SSLSocket, host: str) -> bool:
-    """Whether `host` itself is one of the alternative names of the certificate."""
+def _names_exactly(names: Sequence[tuple[str, str]], host: str) -> bool:
+    """Whether `host` itself is one of the alternative `names` of a certificate."""
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return ("DNS", host.removesuffix(".")) in names
     with suppress(ValueError):
-        certificate: dict[str, Any] = secured.getpeercert() or {}
-        names = certificate.get("subjectAltName", ())
-        try:
-            address = ip_address(host)
-        except ValueError:
-            return ("DNS", host.removesuffix(".")) in names
         addresses = (name.strip() for kind, name in names if kind == "IP Address")
         return address in map(ip_address, addresses)
     return False

@@ -29,7 +29,6 @@ from kvdb.deploy import machine_users, rotation
 from kvdb.deploy.administrator import (
     ADMIN_NAME,
     ADMIN_USER,
-    RECORD_FILE,
     Administrator,
     create_cluster,
 )
@@ -41,7 +40,7 @@ from kvdb.deploy.authority import certificates_pem
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.files import PUBLIC_MODE, check_vacant, read_text, write_file
 from kvdb.deploy.probe import NoAnswer
-from kvdb.deploy.record import MAX_VALID_DAYS, Record, parse_peer_address
+from kvdb.deploy.record import MAX_VALID_DAYS, RECORD_FILE, Record, parse_peer_address
 from kvdb.deploy.templates import CA_FILE, CONFIG_FILE, ETC_DIRECTORY
 from kvdb.deploy.versions import parse_versions, record_version
 

@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kvdb.deploy import templates
-from kvdb.deploy.administrator import RECORD_FILE
 from kvdb.deploy.apply.plan import Target
-from kvdb.deploy.record import Record
+from kvdb.deploy.record import RECORD_FILE, Record
 
 
 def timer_changes(record: Record, target: Target) -> list[str]:

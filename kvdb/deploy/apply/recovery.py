@@ -25,13 +25,14 @@ from kvdb.deploy.abandoned_machines import (
     listed_abandoned,
     record_abandoned,
 )
-from kvdb.deploy.administrator import RECORD_FILE, Administrator
+from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.apply.connection import Remote
 from kvdb.deploy.apply.plan import Choices, Plan, Target
 from kvdb.deploy.apply.refounding import Refounding
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
 from kvdb.deploy.probe import NoAnswer
+from kvdb.deploy.record import RECORD_FILE
 from kvdb.store.commands import REVISION_STEP
 
 

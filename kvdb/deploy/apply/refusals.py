@@ -10,16 +10,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from kvdb.deploy.administrator import (
-    RECORD_FILE,
-    UNFINISHED_FILE,
-    VERSIONS_FILE,
-    Administrator,
-)
+from kvdb.deploy.administrator import UNFINISHED_FILE, VERSIONS_FILE, Administrator
 from kvdb.deploy.apply.agent import LINK_DIRECTORY
 from kvdb.deploy.apply.plan import Choices, Target
 from kvdb.deploy.errors import DeployError
-from kvdb.deploy.record import read_toml
+from kvdb.deploy.record import RECORD_FILE, read_toml
 from kvdb.deploy.rotation import is_adopting
 from kvdb.deploy.versions import is_known, listed_versions
 

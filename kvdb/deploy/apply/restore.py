@@ -36,7 +36,6 @@ from kvdb.deploy.administrator import (
     ADMIN_NAME,
     ADMIN_USER,
     PASSWORD_FILE,
-    RECORD_FILE,
     Administrator,
     new_machine,
     voters_among,
@@ -54,6 +53,7 @@ from kvdb.deploy.apply.refounding import Refounding
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
 from kvdb.deploy.probe import NoAnswer
+from kvdb.deploy.record import RECORD_FILE
 from kvdb.store.commands import REVISION_STEP
 
 UPLOAD_PIECE_BYTES: Final = 4 << 20

@@ -34,12 +34,7 @@ from typing import Any, Final, NoReturn
 from attrs import evolve
 
 from kvdb.deploy import machine_users, options, rotation, templates
-from kvdb.deploy.administrator import (
-    ADMIN_NAME,
-    PASSWORD_FILE,
-    RECORD_FILE,
-    Administrator,
-)
+from kvdb.deploy.administrator import ADMIN_NAME, PASSWORD_FILE, Administrator
 from kvdb.deploy.apply import nightly, refusals, renewal
 from kvdb.deploy.apply.agent import LINK_DIRECTORY, encoded
 from kvdb.deploy.apply.connection import NoContact, Refusal, Remote
@@ -50,6 +45,7 @@ from kvdb.deploy.apply.source import keep_login, shown, token_warnings
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.install import Action
 from kvdb.deploy.probe import NoAnswer
+from kvdb.deploy.record import RECORD_FILE
 from kvdb.deploy.rotation import Step
 from kvdb.deploy.templates import (
     CLIENT_PAIR,

@@ -52,3 +52,12 @@ def test_a_signal_ends_the_wait_for_a_named_pipe(kvdb_member, tmp_path):
     with subprocess.Popen(words) as process, open(path, "wb"):
         process.terminate()
         assert process.wait(PATIENCE) == 143
+
+
+def test_without_a_writable_directory_a_bounded_copy_is_in_memory(monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", "/nonexistent")
+    line = b'{"key": "a"}\n'
+    with ExitStack() as cleanup:
+        assert find_stored("-", None, BytesIO(line), cleanup).file.read() == line
+        with pytest.raises(Refused, match="32 MiB in memory"):
+            find_stored("-", None, BytesIO(line * 3 * MIB), cleanup)
