@@ -193,7 +193,10 @@ def _history(root: click.Command) -> Iterator[None]:
 
 def history_path() -> Path:
     """The path of the shell's history file, by the XDG Base Directory Specification."""
-    state = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
+    try:
+        state = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
+    except RuntimeError:  # the user has no home, and so keeps no history
+        state = os.devnull
     return Path(state, NAME, "history")
 
 

@@ -7,6 +7,7 @@ module is stored as source for any Python, and as bytecode for this one.
 
 from __future__ import annotations
 
+import json
 import marshal
 import re
 import sys
@@ -70,16 +71,17 @@ def bytecode(name: str, source: bytes) -> bytes:
 def build(target: Path) -> None:
     """Write the application to `target`, which a failure leaves as it was."""
     files = {name: data for name, data in contents() if not UNUSED.match(name)}
+    files |= {f"{n}c": bytecode(n, files[n]) for n in files if n.endswith(".py")}
+    places = {}  # of the compressed entries in the file, for the importer of `start`
     target.parent.mkdir(parents=True, exist_ok=True)
     unfinished = target.with_name(f".{target.name}.unfinished")
     with unfinished.open("wb") as file:
         file.write(b"#!/usr/bin/env python3\n")
         with ZipFile(file, "w") as archive:
             for name, data in sorted(files.items()):
-                archive.writestr(ZipInfo(name), data, ZIP_DEFLATED)
-                if name.endswith(".py"):
-                    compiled = bytecode(name, data)
-                    archive.writestr(ZipInfo(f"{name}c"), compiled, ZIP_DEFLATED)
+                archive.writestr(entry := ZipInfo(name), data, ZIP_DEFLATED)
+                places[name] = file.tell() - entry.compress_size, file.tell()
+            archive.writestr(ZipInfo("index.json"), json.dumps(places))
     unfinished.chmod(0o755)
     unfinished.replace(target)
 

@@ -83,7 +83,9 @@ def ctl(file, tmp_path_factory):
 def test_it_has_licences_and_no_extension(file):
     with ZipFile(file) as archive:
         others = [
-            one for one in archive.namelist() if not one.endswith((".py", ".pyc"))
+            one
+            for one in archive.namelist()
+            if not one.endswith((".py", ".pyc", ".json"))
         ]
     assert all(one.startswith("licenses/") for one in others)
     assert len({one.split("/")[1] for one in others}) == len(DISTRIBUTIONS) + 1
@@ -125,7 +127,9 @@ def test_a_command_gets_nothing_of_the_file(ctl):
 
 def test_it_outlasts_its_replacement(ctl, tmp_path):
     copy = shutil.copy(ctl.file, tmp_path)
-    assert "leader" in ctl("shell", given=f"lock /l -- rm {copy}\nstatus\n", file=copy)
+    assert "leader" in ctl(
+        "shell", given=f"lock /l -- cp /bin/sh {copy}\nstatus\n", file=copy
+    )
 
 
 def test_import_and_export(ctl, tmp_path):

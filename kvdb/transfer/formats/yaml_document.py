@@ -196,6 +196,8 @@ def read_yaml_document(text: str) -> Iterator[Located]:
     except yaml.reader.ReaderError as error:
         line = text.partition(chr(error.character))[0].count("\n") + 1
         raise InvalidInput(f"line {line}: has a control character") from None
+    except OverflowError:  # from the parser without libyaml
+        raise InvalidInput("has an escape that is no character") from None
     if len(roots) > 1:
         raise InvalidInput(
             f"line {roots[1].line}: begins a second document: import one at a time"
