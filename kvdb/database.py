@@ -15,6 +15,7 @@ from attrs import define, frozen
 from twisted.internet.defer import Deferred
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
+from kvdb.common.names.errors import ErrorName
 from kvdb.health import Health, Stopping
 from kvdb.store.commands import Command, Member, Outcome, Record
 from kvdb.store.errors import CompactedRevision, DatabaseError, Unavailable
@@ -65,6 +66,8 @@ class NoLeader(Unavailable):
     The request was refused without any effect, because this member knows no leader.
     """
 
+    reason = ErrorName.NO_LEADER
+
 
 class TimedOut(Unavailable):
     """
@@ -74,6 +77,8 @@ class TimedOut(Unavailable):
 
 class NotCaughtUp(Unavailable):
     """A learner was not promoted, because it has not caught up with the leader yet."""
+
+    reason = ErrorName.NOT_CAUGHT_UP
 
 
 class UnknownCredentials(Unavailable):
@@ -111,6 +116,8 @@ class NotCapable(DatabaseError):
     that does not support it.
     """
 
+    reason = ErrorName.NOT_UPGRADED
+
 
 class MembershipRefused(DatabaseError):
     """A change of the membership or the leader is not allowed, and had no effect."""
@@ -122,13 +129,19 @@ class QuorumAtRisk(MembershipRefused):
     afterwards.
     """
 
+    reason = ErrorName.QUORUM_AT_RISK
+
 
 class NotALearner(MembershipRefused):
     """A member cannot be promoted, because it is a voter already."""
 
+    reason = ErrorName.NOT_A_LEARNER
+
 
 class UnknownMember(MembershipRefused):
     """A request names a member id that is not in the cluster."""
+
+    reason = ErrorName.MEMBER_NOT_FOUND
 
 
 @frozen(slots=True)

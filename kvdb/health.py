@@ -24,6 +24,7 @@ from typing import Final
 
 from attrs import define, field, frozen
 
+from kvdb.common.names.errors import ErrorName
 from kvdb.store.errors import Unavailable
 
 
@@ -240,9 +241,13 @@ class Unhealthy(Unavailable):
     member rules it out.
     """
 
+    reason = ErrorName.UNHEALTHY
+
 
 class Stopping(Unavailable):
     """The request was refused without any effect, because this member is stopping."""
+
+    reason = ErrorName.STOPPING
 
     def __init__(
         self, detail: str = "the node is stopping", hint: str = "Ask another member."

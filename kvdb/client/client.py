@@ -71,6 +71,8 @@ from kvdb.client.value import Value
 from kvdb.common import fingerprint
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.late_imports import late_imports
+from kvdb.common.names.errors import ErrorName
+from kvdb.common.names.released_words import LACKS_KEEP_LEASE
 from kvdb.common.saved_text import FileSecret
 from kvdb.common.version import __version__
 
@@ -344,7 +346,7 @@ class Client(LeaseCalls, ClusterCalls, ProcessLocal):
             response = await self._calls.call(request)
         except NotFound as error:
             # A member's port for metrics serves no keys at all.
-            if default is ... or str(error) == "address not found":
+            if default is ... or error.reason == ErrorName.ROUTE_NOT_FOUND:
                 error.name_key(key_of("key", key))
                 raise
             return missing
@@ -1297,8 +1299,7 @@ def _require_fallback_for_keep_lease(error: BadRequest, token: str | None) -> No
 
     @param token: the idempotency key that the caller gave, if any.
     """
-    unknown = ("unknown query parameter 'keep_lease'", "unknown field 'keep_lease'")
-    if not str(error).endswith(unknown):
+    if error.reason != LACKS_KEEP_LEASE:
         raise error
     if token is not None:
         # The write may be a retry, which etcd's API would apply a second time.

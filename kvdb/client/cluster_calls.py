@@ -23,6 +23,7 @@ from kvdb.client.network.calls import Attempts, Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, NoResponse
 from kvdb.common.api_limits import MAX_TOP_DEPTH, MAX_TOP_ITEMS
 from kvdb.common.late_imports import late_imports
+from kvdb.common.names.released_words import LACKS_REPLICAS
 
 STREAM_SECONDS: Final = 30.0
 """Seconds without data after which the stream of a snapshot counts as lost."""
@@ -94,7 +95,7 @@ class ClusterCalls:
         try:
             await self._calls.write(request, idempotency_key)
         except BadRequest as error:
-            if str(error) != "unknown query parameter 'learner'":
+            if error.reason != LACKS_REPLICAS:
                 raise
             raise Refused(
                 "a member runs kvdb 0.4.0 or earlier, which has no replicas",

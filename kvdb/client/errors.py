@@ -12,10 +12,11 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from kvdb.client.senders import fields_of, is_from_member, reached_no_member
+from kvdb.client.senders import fields_of, is_from_member, reached_no_member, reason_of
+from kvdb.common.names.errors import ErrorName
 
 KEY_NOT_FOUND: Final = "key not found"
-"""The detail with which a member reports a missing key."""
+"""The message of the error for a missing key."""
 
 CHECK_MAJORITY: Final = "Check that a majority of the members is running and reachable."
 """The hint of a call that no member has served in time."""
@@ -36,15 +37,26 @@ class ClientError(Exception):
         empty.
     @ivar hint: what the caller can do, as a sentence; may be empty.
     @ivar status: the HTTP status; 0 if there was no response.
+    @ivar reason: the stable name of a member's error, such as `lease-not-found`.  It is
+        empty for the errors of proxies and of the client itself.
     """
 
+    reason = ""  # for the pickles of earlier releases
+
     def __init__(
-        self, detail: str, *, endpoint: str = "", hint: str = "", status: int = 0
+        self,
+        detail: str,
+        *,
+        endpoint: str = "",
+        hint: str = "",
+        status: int = 0,
+        reason: str = "",
     ) -> None:
         super().__init__(" ".join(detail.split()))
         self.endpoint = endpoint
         self.hint = " ".join(hint.split())
         self.status = status
+        self.reason = str(reason)
 
     def __reduce__(self) -> tuple[Any, ...]:
         # By default, `pickle` and `copy` call the constructor with `args` alone, which
@@ -68,7 +80,7 @@ class NotFound(ClientError):
 
     def name_key(self, key: bytes) -> None:
         """Add the requested key to this error, if the key is what is missing."""
-        if str(self) == KEY_NOT_FOUND:
+        if self.reason == ErrorName.KEY_NOT_FOUND:
             self.key = key
             text = key.decode(errors="surrogateescape")
             self.args = (f"{KEY_NOT_FOUND}: {text!r}",)
@@ -227,7 +239,7 @@ def error_of(
     status: int, headers: Mapping[str, str], body: bytes, endpoint: str
 ) -> ClientError:
     """The error for a response; problem details (RFC 9457) are used if present."""
-    detail, hint = _problem(body)
+    (detail, hint), reason = _problem(body), reason_of(status, body)
     if status == 412:
         return Conflict(
             detail or "the condition does not hold",
@@ -235,6 +247,7 @@ def error_of(
             endpoint=endpoint,
             hint=hint,
             status=status,
+            reason=reason,
         )
     kind, _ = _MEANINGS.get(status, (UnexpectedResponse, Fate.FINAL))
     if status == 404 and not is_from_member(status, body):
@@ -243,7 +256,7 @@ def error_of(
         detail = _plain_text(headers, body) or f"HTTP status {status}"
     if kind is UnexpectedResponse and 300 <= status < 400:
         hint = "Redirects are not followed: use the URLs of the members as endpoints."
-    return kind(detail, endpoint=endpoint, hint=hint, status=status)
+    return kind(detail, endpoint=endpoint, hint=hint, status=status, reason=reason)
 
 
 def error_of_read(
@@ -271,7 +284,7 @@ def may_be_applied(status: int, headers: Mapping[str, str], body: bytes) -> bool
 
 def is_overload(status: int, body: bytes) -> bool:
     """Whether a response is a member's refusal because too many writes are waiting."""
-    return status == 503 and fields_of(body).get("reason") == "waiting-writes"
+    return status == 503 and fields_of(body).get("reason") == ErrorName.WAITING_WRITES
 
 
 def _plain_text(headers: Mapping[str, str], body: bytes) -> str:

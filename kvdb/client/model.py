@@ -17,6 +17,7 @@ from attrs import field, frozen
 from kvdb.client.errors import UnexpectedResponse
 from kvdb.client.value import Value as Value  # noqa: PLC0414 (exported)
 from kvdb.common.json_fields import parse_json
+from kvdb.common.names.released_words import warning_name_in
 from kvdb.common.pickling import loads_earlier_pickles
 from kvdb.former_names import keep_former_names
 
@@ -416,6 +417,7 @@ class BackupStatus:
     encrypted: bool = False
 
 
+@loads_earlier_pickles
 @frozen(slots=True)
 class Status:
     """
@@ -428,6 +430,7 @@ class Status:
     @ivar version: the release of kvdb that the member runs.
     @ivar alarms: problems that require action, one sentence each.
     @ivar warnings: less severe problems, one sentence each.
+    @ivar warning_names: the stable name of each warning, such as `clock-skew`.
     @ivar conditions: the ways in which the member is not healthy, such as `disk-full`.
     @ivar backup: the state of continuous backup; None if it is off on this member.
     @ivar fingerprint: tells clusters with the same id apart, as the HTTP API describes;
@@ -456,6 +459,7 @@ class Status:
     fingerprint: str = ""
     memory_mib: int | None = None
     memory_source: str | None = None
+    warning_names: Sequence[str] = field(default=(), kw_only=True, eq=False)
 
 
 @frozen(slots=True)
@@ -835,11 +839,19 @@ def status_of(value: Any, endpoint: str) -> Status:
         alarms=[str(alarm) for alarm in fields.many("alarms")],
         warnings=[str(warning) for warning in fields.many("warnings")],
         conditions=_conditions_in(fields),
+        warning_names=_warning_names_in(fields),
         backup=_backup_status_of(fields.anything("backup"), endpoint),
         fingerprint=fields.text("fingerprint") if "fingerprint" in value else "",
         memory_mib=fields.maybe_number("memory_mib"),
         memory_source=fields.maybe_text("memory_source"),
     )
+
+
+def _warning_names_in(fields: _Fields) -> list[str]:
+    names, texts = fields.anything("warning_names"), fields.many("warnings")
+    if isinstance(names, list) and len(names) == len(texts):
+        return [str(name) for name in names]
+    return [warning_name_in(str(text)) for text in texts]
 
 
 def _backup_status_of(value: Any, endpoint: str) -> BackupStatus | None:

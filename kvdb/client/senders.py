@@ -15,18 +15,15 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvdb.common.json_fields import parse_json
-
-# Gateways send problem details too, but not with this spacing, order and final newline.
-_MEMBERS_PROBLEM: Final = re.compile(
-    rb'\{"type": "about:blank", "title": "[^"]*", "status": \d+, "detail": ".*\}\n'
+from kvdb.common.names.errors import GENERAL_NAMES, ErrorName
+from kvdb.common.names.released_words import (
+    ETCD_PREFIX,
+    PROBLEM_LAYOUT,
+    error_name_in,
+    etcd_name_in,
 )
 
-_MISSING: Final = re.compile(
-    r"key not found(, so it has no lease to keep)?|lease not found: it has ended.*"
-    r"|address not found|member \d+ is not in the cluster.*"
-    r"|there is (no such key|nothing at this address)"  # before release 0.1.0
-)
-"""Matches the detail of a member's 404, in every release."""
+_MISSING: Final = frozenset(name for name in ErrorName if 404 in name.statuses)
 
 _NOT_FORWARDED: Final = re.compile(
     rb"No server is available to handle this request"  # HAProxy
@@ -44,11 +41,30 @@ def is_from_member(status: int, body: bytes) -> bool:
     fields = fields_of(body)
     message = fields.get("message")
     if isinstance(message, str) and "type" not in fields:  # etcd's JSON API
-        return message.startswith("etcdserver: ")
+        return message.startswith(ETCD_PREFIX)
     if status == 404:
-        detail = str(fields.get("detail"))
-        return fields.get("type") == "about:blank" and bool(_MISSING.fullmatch(detail))
-    return bool(_MEMBERS_PROBLEM.fullmatch(body))
+        return bool(reason_of(status, body))
+    return bool(re.fullmatch(PROBLEM_LAYOUT, body))
+
+
+def reason_of(status: int, body: bytes) -> str:
+    """Return the name of a member's or an etcd's error; empty if it is not known."""
+    fields = fields_of(body)
+    if "type" not in fields:
+        message = str(fields.get("message"))
+        return etcd_name_in(message) if message.startswith(ETCD_PREFIX) else ""
+    if fields["type"] != "about:blank":
+        return ""
+    # A gateway may have a field `reason` too, so only a member's layout makes it count.
+    is_members = re.fullmatch(PROBLEM_LAYOUT, body)
+    named = fields.get("reason")
+    named = named if is_members and isinstance(named, str) else ""
+    if named in _MISSING or (
+        status != 404 and named not in ("", ErrorName.INVALID_REQUEST)
+    ):
+        return named
+    general = GENERAL_NAMES.get(status, "") if is_members and status != 404 else ""
+    return error_name_in(status, str(fields.get("detail"))) or str(general)
 
 
 def reached_no_member(headers: Mapping[str, str], body: bytes) -> bool:

@@ -51,6 +51,7 @@ from zope.interface import implementer
 from kvdb.client.client import Client
 from kvdb.client.network.exchange import IDLE_CONNECTIONS, IDLE_SECONDS
 from kvdb.client.network.memory_connection import End, connect
+from kvdb.common.names.errors import ErrorName
 from kvdb.common.version import __version__
 from kvdb.database import (
     Backup,
@@ -128,10 +129,7 @@ class _Database(Unreplicated):
         super().__init__(member.watches, member.backups, cluster.lease_expiry)
 
     def _check(self) -> None:
-        if isinstance(failure := self._member.failure, UnknownMember):
-            # Clients believe a 404 only if it has a real member's words.
-            raise UnknownMember(f"member 0 is not in the cluster: {failure}")
-        if failure is not None:
+        if (failure := self._member.failure) is not None:
             raise failure
         if self._cluster.leader is None:
             raise NoLeader("no leader is known", "Start a majority of the members.")
@@ -609,7 +607,11 @@ class MemoryCluster:
             return
         if node in self.members or node in self._removed:
             was = "was removed" if node in self._removed else "exists"
-            raise MembershipRefused(f"member {node} {was}", "Choose another id.")
+            raise MembershipRefused(
+                f"member {node} {was}",
+                "Choose another id.",
+                reason=ErrorName.MEMBER_ID_USED,
+            )
         self._tokens.add(token)
         member = FakeMember(self, node, url, learner=True, replica=replica)
         self.members[node] = member
@@ -644,7 +646,10 @@ class MemoryCluster:
         """Remove a member, and stop it."""
         if node not in self.members:
             was = " any more" if node in self._removed else ""
-            raise UnknownMember(f"member {node} is not in the cluster{was}")
+            raise UnknownMember(
+                f"member {node} is not in the cluster{was}",
+                reason=ErrorName.MEMBER_REMOVED if was else None,
+            )
         if len(self.members) == 1:
             raise MembershipRefused("the last voter cannot be removed")
         self._removed.add(node)

@@ -47,8 +47,9 @@ from kvdb.client.network.events import (
     ServerSentEvent,
 )
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, NoResponse, Stream
-from kvdb.client.network.watch_proof import WatchProof
+from kvdb.client.operations.watch_proof import WatchProof
 from kvdb.common.fingerprint import HEADER, is_same_cluster
+from kvdb.common.names.errors import ErrorName
 
 SILENT_SECONDS: Final = 25.0
 """
@@ -369,7 +370,8 @@ class Watch:
         except BadRequest as error:
             # A member passes a read barrier before it says this, so it is not lagging.
             # On a first connection, the revision may just be the caller's mistake.
-            if (patient or self._fingerprint) and "is in the future" in str(error):
+            is_ahead = error.reason == ErrorName.FUTURE_REVISION
+            if is_ahead and (patient or self._fingerprint):
                 raise self._leave_other_history(error.endpoint) from error
             raise
         self._connected(*opened)
@@ -510,8 +512,8 @@ class Watch:
         if status == 401 and self._streams.login is not None:
             return  # the next connection reads the secret again, or raises the error
         number = status if type(status) is int else 500
-        error: ClientError = error_of(number, {}, message.data, self.endpoint)
-        raise error
+        # As the body of a response, a member's error ends with a newline.
+        raise error_of(number, {}, message.data + b"\n", self.endpoint)
 
 
 __all__ = ["Event", "Put", "Watch"]

@@ -4,6 +4,7 @@ client's wheel contains them too.
 
 ::
 
+    names/           the names of errors and warnings
     api_limits       the limits that both members and clients check
     key_range        ranges of keys; range_json is their JSON form
     json_fields      the fields of JSON objects

@@ -117,7 +117,7 @@ def _alternative_names(certificate: x509.Certificate | Names) -> Names:
         return []
     except (x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
         raise ValueError(str(error)) from None
-    kinds = {x509.DNSName: _DNS, x509.IPAddress: _ADDRESS}
+    kinds: dict[type, str] = {x509.DNSName: _DNS, x509.IPAddress: _ADDRESS}
     return [(kinds.get(type(name), ""), str(name.value)) for name in found.value]
 
 

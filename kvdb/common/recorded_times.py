@@ -28,9 +28,6 @@ Clocks always differ a little, and a write takes a moment to reach the log."""
 SAMPLE_DENSITY: Final = 256
 """How many consecutive revisions `sample` reads on each side of the wanted time."""
 
-CLOCK_WARNING: Final = "the clock of member"
-"""How a warning in a member's status begins if it is about clocks that differ."""
-
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 

@@ -113,7 +113,7 @@ def take_over(record: Record, found: Mapping[str, Found]) -> tuple[Record, list[
     """
     Return `record` with the edits in the machines' configurations, and a sentence about
     each.  An edit that all of them share becomes an option of the cluster, and any
-    other an exception for its machine.
+    other an override for its machine.
 
     @param found: the configurations that exist, by the host of a recorded machine.
     @raise DeployError: the record has changed an option that was also edited.
@@ -227,5 +227,5 @@ def differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str
 
 
 def inherited(machine: Machine) -> dict[str, Any]:
-    """Return the exceptions of `machine` that also suit a member that replaces it."""
+    """Return the overrides of `machine` that also suit a member that replaces it."""
     return {n: value for n, value in machine.options.items() if n not in _IDENTITY}

@@ -132,7 +132,7 @@ class Machine:
     @ivar user: the user of its profile; empty for the one that machines share.
     @ivar replica: whether its member is a replica.  The cluster decides that while it
         has the member, and the record when a cluster is founded.
-    @ivar options: its exceptions from the cluster's options.
+    @ivar options: its overrides of the cluster's options.
     """
 
     host: str = field(converter=parse_host)
@@ -237,14 +237,14 @@ def record_text(record: Record) -> str:
         '# A certificate ends after "days", or with its CA if that is earlier.\n'
         + _field_lines({"format": RECORD_FORMAT, **values})
         + '\n# The options of all members, as "kvdb --help" lists them.  A table'
-        "\n# [machines.options] after a machine has the exceptions for that machine."
+        "\n# [machines.options] after a machine has the overrides for that machine."
         f"\n[options]\n{toml_lines(options)}"
     )
     for machine in machines:
-        exceptions = machine.pop("options")
+        overrides = machine.pop("options")
         text += f"\n[[machines]]\n{_field_lines(machine)}"
-        if exceptions:
-            text += f"[machines.options]\n{toml_lines(exceptions)}"
+        if overrides:
+            text += f"[machines.options]\n{toml_lines(overrides)}"
     return text
 
 

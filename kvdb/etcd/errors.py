@@ -216,6 +216,9 @@ auth_not_enabled: Final = _server_error(
 accounts_in_file: Final = _server_error(  # etcd has no such file
     Code.FAILED_PRECONDITION, "users and roles are defined in the access file"
 )
+no_password: Final = _server_error(
+    Code.FAILED_PRECONDITION, "the user was added without a password"
+)
 invalid_auth_token: Final = _server_error(Code.UNAUTHENTICATED, "invalid auth token")
 invalid_auth_management: Final = _server_error(
     Code.INVALID_ARGUMENT, "invalid auth management"

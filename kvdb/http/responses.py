@@ -1,8 +1,8 @@
 """
 Responses, and how errors are reported (RFC 9457).
 
-Every error is `application/problem+json` with `type`, `title`, `status`, `detail`, and
-a `hint` if the client can do something about it.
+Every error is `application/problem+json` with `type`, `title`, `status`, `detail`,
+`reason`, and a `hint` if the client can do something about it.
 
 Rules: the status of an error shows the outcome of a write.  The write was not applied
 if the status is 4xx, 503 or 507.  Its outcome is unknown if the status is 504.
@@ -22,6 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.server import Request
 
+from kvdb.common.names.errors import GENERAL_NAMES, ErrorName
 from kvdb.common.option_names import USUAL_NAMES, OptionNames, with_option_names
 from kvdb.database import (
     CompactedRevision,
@@ -29,7 +30,6 @@ from kvdb.database import (
     MembershipRefused,
     NoSpace,
     NotCapable,
-    NotCaughtUp,
     OutcomeUnknown,
     Revoked,
     TooLong,
@@ -106,6 +106,7 @@ class Problem(Exception):
 
     @ivar limit: the server limit, such as the maximum size of a value, that the request
         has exceeded, if that is why it failed.
+    @ivar reason: the error's name; by default, the general one of its status.
     """
 
     def __init__(
@@ -117,6 +118,7 @@ class Problem(Exception):
         more: Mapping[str, object] | None = None,
         *,
         limit: Limit | None = None,
+        reason: ErrorName | None = None,
     ) -> None:
         """
         Create an error with an HTTP status and a sentence that says what is wrong.
@@ -127,6 +129,7 @@ class Problem(Exception):
         self.status = status
         self.hint = hint
         self.limit = limit
+        self.reason = reason or GENERAL_NAMES.get(status, ErrorName.INVALID_REQUEST)
         self.more = more or {}
         self.headers = dict(headers or {})
 
@@ -137,6 +140,7 @@ class Problem(Exception):
             "title": _TITLES[self.status],
             "status": self.status,
             "detail": str(self),
+            "reason": self.reason,
             **self.more,
         }
         if self.hint:
@@ -164,11 +168,12 @@ def problem_of(error: DatabaseError) -> Problem:
     """Map an error of the database to an error response."""
     status = next(status for kind, status in _STATUSES if isinstance(error, kind))
     headers = {b"retry-after": b"1"} if status == 503 else {}
-    # Unlike after other responses with 503, a client gains nothing at another member.
-    more = {"reason": "not-caught-up"} if isinstance(error, NotCaughtUp) else None
+    reason = error.reason
     if error.limit is Limit.WAITING_WRITES and status == 503:
-        more = {"reason": "waiting-writes"}  # a new connection would only add work
-    return Problem(status, str(error), error.hint, headers, more, limit=error.limit)
+        reason = ErrorName.WAITING_WRITES  # a new connection would only add work
+    return Problem(
+        status, str(error), error.hint, headers, limit=error.limit, reason=reason
+    )
 
 
 def drop_tracebacks(failure: Failure) -> None:

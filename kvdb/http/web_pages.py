@@ -28,6 +28,7 @@ from urllib.parse import urlsplit
 
 from attrs import field, frozen
 
+from kvdb.common.names.errors import ErrorName
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import JSON_TYPE, VARY, Problem
 
@@ -168,6 +169,7 @@ class Origins:
                 "writes from pages of another origin are not allowed",
                 "Allow the origin with --allowed-origins.  Clients that are not"
                 " browsers: omit the Origin header.",
+                reason=ErrorName.ORIGIN_NOT_ALLOWED,
             )
         # Browsers send a POST of other types without a preflight, with credentials.
         kind = (request.header("content-type") or "").partition(";")[0].strip().lower()
@@ -177,6 +179,7 @@ class Origins:
                 "a POST from a page of another origin requires"
                 " Content-Type: application/json",
                 "Other types require that --allowed-origins lists the origin itself.",
+                reason=ErrorName.ORIGIN_NOT_ALLOWED,
             )
 
     def may_use_certificate(self, request: ApiRequest) -> bool:

@@ -163,7 +163,7 @@ would take for a success."""
 
 _UNAVAILABLE_BODY: Final = (
     b'{"type": "about:blank", "title": "Service Unavailable", "status": 503,'
-    b' "detail": "%b; nothing was done"}\n'
+    b' "detail": "%b; nothing was done", "reason": "unavailable"}\n'
 )
 
 

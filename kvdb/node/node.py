@@ -16,6 +16,7 @@ from attrs import define, evolve, field
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.logger import Logger
 
+from kvdb.common.names.warnings import WarningName
 from kvdb.database import (
     BatchListener,
     CallHandler,
@@ -325,17 +326,17 @@ class Node(Parts, RaftObserver):
 
     def status(self) -> NodeStatus:
         warnings = chain(
-            self.capabilities.warnings(),
-            self.membership.warnings(),
-            self.refused_members.warnings(),
-            self.replacements.warnings(),
-            self.other_clusters.warnings(),
-            self._abandoned_members.warnings(),
-            self.backup_progress.warnings(),
-            self.no_leader_log.warnings(),
-            self.cut_links.warnings(),
-            self.clocks.warnings(),
-            self.history_space.warnings(),
+            WarningName.NOT_UPGRADED.of_all(self.capabilities.warnings()),
+            WarningName.PEER_URL_CHANGED.of_all(self.membership.warnings()),
+            WarningName.MEMBER_REFUSED.of_all(self.refused_members.warnings()),
+            WarningName.MEMBER_REPLACED.of_all(self.replacements.warnings()),
+            WarningName.OTHER_CLUSTER.of_all(self.other_clusters.warnings()),
+            WarningName.LOST_MEMBER_RETURNED.of_all(self._abandoned_members.warnings()),
+            WarningName.BACKUP.of_all(self.backup_progress.warnings()),
+            WarningName.BROKEN_LINK.of_all(self.no_leader_log.warnings()),
+            WarningName.BROKEN_LINK.of_all(self.cut_links.warnings()),
+            WarningName.CLOCK_SKEW.of_all(self.clocks.warnings()),
+            WarningName.SHORT_HISTORY.of_all(self.history_space.warnings()),
             self.more_warnings(),
         )
         status = node_status(self._status_sources, self.reports, warnings)

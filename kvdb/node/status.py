@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 
 from attrs import evolve, frozen
 
+from kvdb.common.names.warnings import WarningName
 from kvdb.common.version import __version__
 from kvdb.database import MemberStatus, NodeStatus
 from kvdb.health import Condition, Health, from_bits
@@ -151,18 +152,20 @@ def alarms(own: StatusSources, reports: Reports) -> Iterator[str]:
 
 def _warnings(own: StatusSources, reports: Reports) -> Iterator[str]:
     if not own.store.members and own.raft.leader == NO_NODE:
-        yield f"{NOT_ADDED}.  Run kvdbctl member add, or check that URL"
+        yield WarningName.NOT_ADDED.of(
+            f"{NOT_ADDED}.  Run kvdbctl member add, or check that URL"
+        )
     if own.gate.why_slow:
-        yield own.gate.why_slow
+        yield WarningName.SLOW_WRITES.of(own.gate.why_slow)
     voters = len(own.raft.status().voters)
     if voters > 0 and voters % 2 == 0:
-        yield (
+        yield WarningName.EVEN_VOTERS.of(
             f"a cluster of {voters} voters tolerates no more failures than one of"
             f" {voters - 1}: add a member, or remove one"
         )
     interval = own.settings.sync_interval
     if interval:
-        yield (
+        yield WarningName.UNSYNCED_WRITES.of(
             f"writes are acknowledged up to {1000 * interval:.0f} ms before they are"
             " on this member's disk (--sync-interval): after a power failure this"
             " member must be replaced, and if it hits a majority the last writes are"
@@ -175,12 +178,12 @@ def _warnings(own: StatusSources, reports: Reports) -> Iterator[str]:
         and found[1].syncs_first != (not interval)
     ]
     if others:
-        yield (
+        yield WarningName.SYNC_MODES_DIFFER.of(
             f"this member and {', '.join(map(str, others))} have different sync modes:"
             " set the same --sync-interval on all members"
         )
-    yield from _access_warnings(own, reports)
-    yield from _option_warnings(own, reports)
+    yield from WarningName.ACCESS_FILES_DIFFER.of_all(_access_warnings(own, reports))
+    yield from WarningName.OPTIONS_DIFFER.of_all(_option_warnings(own, reports))
 
 
 def _option_warnings(own: StatusSources, reports: Reports) -> Iterator[str]:

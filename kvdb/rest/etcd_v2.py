@@ -14,6 +14,7 @@ import re
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
+from kvdb.common.names.errors import ErrorName
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem
 
@@ -47,6 +48,7 @@ def refuse_v2_write(request: ApiRequest, body: bytes) -> None:
             f"{_NO_V2}; nothing was written",
             "Use etcd's v3 API.  To store this form as a value, send it with another"
             " Content-Type.",
+            reason=ErrorName.NO_V2_API,
         )
 
 
@@ -57,11 +59,17 @@ def with_v2_hint(request: ApiRequest, problem: Problem) -> Problem:
     """
     status, detail = problem.status, str(problem)
     is_likely = status in (400, 404, 405) and _is_at_or_below(request, b"/v2/")
-    if not is_likely or detail.startswith(_NO_V2):
+    if not is_likely or problem.reason is ErrorName.NO_V2_API:
         return problem
     hint = f"{_NO_V2}: use its v3 API.  {problem.hint}".rstrip()
     return Problem(
-        status, detail, hint, problem.headers, problem.more, limit=problem.limit
+        status,
+        detail,
+        hint,
+        problem.headers,
+        problem.more,
+        limit=problem.limit,
+        reason=problem.reason,
     )
 
 

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvdb.access.rules import Principal
+from kvdb.common.names.errors import ErrorName
 from kvdb.http.responses import Problem
 from kvdb.store.commands import Outcome, Reason
 from kvdb.store.limits import APPLIED_LIMITS
@@ -45,15 +46,30 @@ _RESPONSES: Final[Mapping[Reason, tuple[int, str, str]]] = {
 """The HTTP status, the error message and the advice to the client for each reason why
 the store refuses to apply a command."""
 
+_NAMES: Final = {
+    Reason.LEASE_EXISTS: ErrorName.LEASE_EXISTS,
+    Reason.NO_LEASE: ErrorName.LEASE_NOT_FOUND,
+    Reason.NO_KEY: ErrorName.KEY_NOT_FOUND,
+    Reason.DUPLICATE_KEY: ErrorName.DUPLICATE_KEY,
+    Reason.NOT_AN_INTEGER: ErrorName.NOT_AN_INTEGER,
+    Reason.SUM_OUT_OF_RANGE: ErrorName.SUM_OUT_OF_RANGE,
+    Reason.FUTURE_REVISION: ErrorName.FUTURE_REVISION,
+}
+
 
 def refused(outcome: Outcome) -> Problem:
     """Return the HTTP error for a command that the store refused when applying it."""
     if outcome.reason in (Reason.NOT_KEPT, Reason.OTHER_REQUEST):  # as for members
-        return Problem(422, explain(outcome), "Use a new Idempotency-Key.")
+        return Problem(
+            422,
+            explain(outcome),
+            "Use a new Idempotency-Key.",
+            reason=ErrorName.IDEMPOTENCY_KEY_REUSED,
+        )
     if outcome.reason in APPLIED_LIMITS:
         limit, detail = APPLIED_LIMITS[outcome.reason]
         return Problem(422, detail, limit=limit)
-    return Problem(*_RESPONSES[outcome.reason])
+    return Problem(*_RESPONSES[outcome.reason], reason=_NAMES.get(outcome.reason))
 
 
 def denied(principal: Principal, right: str) -> Problem:

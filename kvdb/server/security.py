@@ -25,6 +25,7 @@ from kvdb.access.digest import digest_of
 from kvdb.access.guard import Guard
 from kvdb.access.initial import InitialUser, parse_initial
 from kvdb.access.rules import Access, parse_access
+from kvdb.common.names.warnings import WarningName
 from kvdb.http.responses import Problem, plain_response
 from kvdb.http.site import Site
 from kvdb.http.web_pages import ANY
@@ -390,10 +391,14 @@ class Security(Service):
         @param other_urls: the peer URLs of the other members.
         """
         yield from self._protection_warnings()
-        yield from self._certificate_warnings()
-        yield from self._reachability_warnings(other_urls)
+        yield from WarningName.CERTIFICATE.of_all(self._certificate_warnings())
+        yield from WarningName.UNREACHABLE_PEER_URL.of_all(
+            self._reachability_warnings(other_urls)
+        )
         if self.access is not None and self.access.problem:
-            yield f"{self.access.problem}: correct the file"
+            yield WarningName.INVALID_ACCESS_FILE.of(
+                f"{self.access.problem}: correct the file"
+            )
 
     def _certificate_warnings(self) -> Iterator[str]:
         """
@@ -417,7 +422,7 @@ class Security(Service):
                     + "; ".join(objections)
                     + ".  Replace it"
                 )
-        yield from self._expiry_warnings(now)
+        yield from WarningName.CERTIFICATE_EXPIRY.of_all(self._expiry_warnings(now))
         yield from self._certificate_name_warnings()
 
     def _expiry_warnings(self, now: float) -> Iterator[str]:
@@ -504,7 +509,7 @@ class Security(Service):
         if listener.is_everywhere:
             place = f"port {listener.port} on all addresses of this machine"
         if not self._identifies_clients(listener):
-            yield (
+            yield WarningName.NO_ACCESS_CONTROL.of(
                 f"no access control: any client that can reach {place} may read and"
                 " change everything; see --access-file, or use --listen-host"
                 " 127.0.0.1"
@@ -512,7 +517,7 @@ class Security(Service):
         if not listener.has_tls:
             secrets = "" if self.guard.access is None else ", including secrets"
             remedy = "see --cert-file" if self.tls is None else "use https:// for it"
-            yield (
+            yield WarningName.NO_ENCRYPTION.of(
                 f"no encryption: the network can read what clients send to {place}"
                 f"{secrets}; {remedy}"
             )
@@ -521,7 +526,7 @@ class Security(Service):
         settings = self._settings
         identifies_all = all(map(self._identifies_clients, self.listeners))
         if ANY in settings.allowed_origins and not identifies_all:
-            yield (
+            yield WarningName.NO_ACCESS_CONTROL.of(
                 "--allowed-origins * without access control: any web page that a user"
                 " of this member opens may read and change everything; list the"
                 " origins, or see --access-file"
@@ -530,7 +535,7 @@ class Security(Service):
             if not listener.is_local:
                 yield from self._exposure_warnings(listener)
         if settings.peer_tls is not None and not is_secured(self.peer_url):
-            yield (
+            yield WarningName.PEER_TLS_UNUSED.of(
                 "no peer authentication: --peer-cert-file and the related options"
                 f" do not protect {self.peer_url}, and any host that can reach it may"
                 " act as a member; use https:// in peer URLs"
@@ -539,12 +544,12 @@ class Security(Service):
         if is_loopback(self.peer_address):
             return
         if not is_secured(self.peer_url):
-            yield (
+            yield WarningName.NO_PEER_AUTHENTICATION.of(
                 f"no peer authentication: any host that can reach {self.peer_url} may"
                 " act as a member; see --peer-cert-file, and use https:// in peer URLs"
             )
         elif settings.peer_tls is not None and not settings.peer_tls.client_cert_auth:
-            yield (
+            yield WarningName.NO_PEER_AUTHENTICATION.of(
                 f"no peer authentication: any host that can reach {self.peer_url} may"
                 " act as a member; see --peer-client-cert-auth"
             )

@@ -41,6 +41,7 @@ from twisted.python.failure import Failure
 
 from kvdb.backup.member_notes import NoteFiles
 from kvdb.common.escaping import shell_word
+from kvdb.common.names.warnings import WarningName
 from kvdb.common.option_names import with_option_names
 from kvdb.database import NodeStatus
 from kvdb.http.accepting import BoundedAccepts
@@ -371,12 +372,14 @@ class NodeService(Service):
             if member.id != node.identity.node_id
         ]
         yield from self._security.warnings(other_urls)
-        yield from self._settings.warnings()
-        yield from self._audit.warnings()
+        yield from WarningName.LOW_RESOURCES.of_all(self._settings.warnings())
+        yield from WarningName.AUDIT_LINES_LOST.of_all(self._audit.warnings())
         if self._rejoiner is not None:
             yield from self._rejoiner.warnings()
         if self._nightly_backup is not None:
-            yield from self._nightly_backup.warnings()
+            yield from WarningName.NIGHTLY_BACKUP.of_all(
+                self._nightly_backup.warnings()
+            )
 
     def stopService(self) -> Deferred[None]:
         """Stop the node and close its peer connections."""

@@ -4,6 +4,7 @@ The errors of reads from the store; `kvdb.database` adds those of the node.
 
 from typing import Self
 
+from kvdb.common.names.errors import ErrorName
 from kvdb.telemetry.limits import Limit
 
 
@@ -13,14 +14,23 @@ class DatabaseError(Exception):
 
     @ivar hint: one sentence that says what the caller can do; may be empty.
     @ivar limit: the limit that the request has hit, if that is why it failed.
+    @ivar reason: its name in the HTTP API; None for the general one of its status.
     """
 
+    reason: ErrorName | None = None
+
     def __init__(
-        self, detail: str, hint: str = "", *, limit: Limit | None = None
+        self,
+        detail: str,
+        hint: str = "",
+        *,
+        limit: Limit | None = None,
+        reason: ErrorName | None = None,
     ) -> None:
         super().__init__(detail)
         self.hint = hint
         self.limit = limit
+        self.reason = reason or self.reason
 
     def again(self) -> Self:
         """
@@ -28,7 +38,7 @@ class DatabaseError(Exception):
         exception, because an exception keeps its traceback.
         """
         error = type(self)(str(self), self.hint)
-        error.limit = self.limit
+        error.limit, error.reason = self.limit, self.reason
         return error
 
 

@@ -43,6 +43,8 @@ from kvdb.client.network.exchange import (
 )
 from kvdb.client.operations.gateway import gateway_content, gateway_request
 from kvdb.common.key_range import with_prefix
+from kvdb.common.names.errors import ErrorName
+from kvdb.common.names.released_words import etcd_name_in
 from kvdb.transfer.key_source import SourceKey, SourcePage
 
 ADDRESSES: Final = ("/v3", "/v3beta", "/v3alpha")
@@ -153,7 +155,7 @@ class EtcdSource:
     async def _sign_in(self) -> None:
         request = {"name": self.user, "password": self.password}
         response = await self._post("auth/authenticate", request)
-        if response.status != 200 and b"authentication is not enabled" in response.body:
+        if etcd_name_in(_error_in(response)[1]) == "accounts-disabled":
             self._token = ""
             return
         token = self._content(response).get("token")
@@ -214,7 +216,7 @@ class EtcdSource:
             hint = ""
             if code == _OUT_OF_RANGE:
                 kind, hint = Compacted, "Retry: keys that were copied are not written."
-            elif self.user is None and "user name is empty" in why:
+            elif self.user is None and etcd_name_in(why) == ErrorName.UNAUTHENTICATED:
                 hint = "Set --source-user and --source-password-file."
             raise kind(why, endpoint=self.endpoint, hint=hint, status=response.status)
         content = gateway_content(response)

@@ -14,6 +14,7 @@ from typing import Any
 
 from kvdb.client.client import Client
 from kvdb.client.errors import BadRequest, Compacted, Conflict, UnexpectedResponse
+from kvdb.common.names.errors import ErrorName
 
 
 async def leases_between(
@@ -31,7 +32,7 @@ async def leases_between(
         found = await client.call_etcd("kv/range", fields, effect="read")
     except BadRequest as error:
         # etcd's API has no HTTP status of its own for this error.
-        if "compacted" not in str(error):
+        if error.reason != ErrorName.COMPACTED:
             raise
         raise Compacted(
             f"revision {revision} has been compacted", endpoint=error.endpoint

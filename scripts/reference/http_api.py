@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any, Final
 
+from kvdb.common.names.errors import ErrorName
 from kvdb.rest.endpoints import ENDPOINTS, Endpoint
-from kvdb.rest.openapi.document import _ERRORS
 from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS
 from kvdb.rest.openapi.schemas import SCHEMAS
 from kvdb.rest.openapi.vocabulary import JSON_MEDIA_TYPE, Json, Operation
@@ -52,9 +52,12 @@ def endpoints(*labels: str) -> str:
 
 
 def errors() -> str:
-    """Return the object of an error, and the table of the statuses of errors."""
-    rows = [f"| `{status}` | {_line(text)} |" for status, text in _ERRORS.items()]
-    head = ["| status | cause |", "| --- | --- |"]
+    """Return the object of an error, and the table of the names of errors."""
+    rows = [
+        f"| `{'`, `'.join(map(str, one.statuses))}` | `{one}` | {_line(one.cause)} |"
+        for one in ErrorName
+    ]
+    head = ["| status | `reason` | cause |", "| --- | --- | --- |"]
     return _block(_object("Problem"), "\n".join([*head, *rows]))
 
 

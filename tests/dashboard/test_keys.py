@@ -151,6 +151,18 @@ def test_earlier_values(node: Process, page: Any) -> None:
     assert ask("GET", f"{node.url}/past/a").body == b"value 0"
 
 
+def test_a_missing_key_is_recognized_in_other_words(node: Process, page: Any) -> None:
+    def reword(route: Any) -> None:
+        response = route.fetch()
+        body = response.text().replace("key not found", "other words")
+        route.fulfill(status=response.status, body=body)
+
+    page.route("**/_/kv/reworded*", reword)
+    with page.expect_response("**/_/kv/reworded*"):
+        page.goto(node.url + "/_/ui/#/keys?key=%2Freworded")
+    see(page.locator("#detail-problem"), "Save to create it")
+
+
 def test_a_deleted_key_is_restored(node: Process, page: Any) -> None:
     node.put("back/a", b"kept")
     ask("DELETE", node.url + "/back/a")

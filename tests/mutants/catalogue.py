@@ -70,7 +70,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "confirmations: their arrival counts as the proof",
-        "client/network/watch_proof.py",
+        "client/operations/watch_proof.py",
         "moment = self._requested_at + seconds",
         "moment = now",
         tests="tests/client/leased/test_following.py -k flow_late",

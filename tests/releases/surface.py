@@ -174,6 +174,14 @@ def formats():
         yield from (f"format {kind} {number}" for number in numbers)
 
 
+def names():
+    from kvdb.common.names.errors import ErrorName
+    from kvdb.common.names.warnings import WarningName
+
+    yield from (f"error {n} {status}" for n in ErrorName for status in n.statuses)
+    yield from (f"warning {name}" for name in WarningName)
+
+
 def defined_metrics():
     """Also those that a lone, healthy member has no sample of."""
     from kvdb.server.metrics.etcd_metrics import ETCD_METRICS
@@ -395,7 +403,7 @@ def surface(directory):
     """All lines."""
     found = {*options(directory), *access_file(), *command_line()}
     found |= {*library(), *log_events(), *etcd_api()}
-    found |= {*etcd_flags(), *formats(), *defined_metrics()}
+    found |= {*etcd_flags(), *formats(), *defined_metrics(), *names()}
     with local_cluster(directory, 1, "--request-timeout", "60") as cluster:
         node = cluster.nodes[1]
         found |= {*routes(node.url), *results(node.url, directory)}

@@ -24,6 +24,7 @@ from kvdb.client.errors import (
     UnexpectedResponse,
 )
 from kvdb.client.operations.gateway import Effect
+from kvdb.common.names.released_words import etcd_name_in
 
 ROOT_NAME: Final = "root"
 """The name of the role that has every permission, and of the user that must have it."""
@@ -48,52 +49,52 @@ class WrongPassword(Refused):
 
 
 _ERRORS: Final[Mapping[str, tuple[type[ClientError], str, str]]] = {
-    "users and roles are defined in the access file": (
+    "uses-access-file": (
         UsesAccessFile,
         "this member takes its users and roles from its access file",
         'Edit that file on every member; "kvdbctl user hash" prints an entry for it.',
     ),
-    "user name is empty": (Unauthorized, "this requires a user with the role root", ""),
-    "invalid auth token": (Unauthorized, "the name or the secret is wrong", ""),
-    "permission denied": (Forbidden, "this requires a user with the role root", ""),
-    "user name not found": (NotFound, "there is no user {user!r}", ""),
-    "role name not found": (NotFound, "there is no role {role!r}", ""),
-    "user name already exists": (Refused, "the user {user!r} exists already", ""),
-    "role name already exists": (Refused, "the role {role!r} exists already", ""),
-    "role is not granted to the user": (
+    "unauthenticated": (Unauthorized, "this requires a user with the role root", ""),
+    "invalid-token": (Unauthorized, "the name or the secret is wrong", ""),
+    "permission-denied": (Forbidden, "this requires a user with the role root", ""),
+    "user-not-found": (NotFound, "there is no user {user!r}", ""),
+    "role-not-found": (NotFound, "there is no role {role!r}", ""),
+    "user-exists": (Refused, "the user {user!r} exists already", ""),
+    "role-exists": (Refused, "the role {role!r} exists already", ""),
+    "role-not-granted": (
         NotFound,
         "the user {user!r} does not have the role {role!r}",
         "",
     ),
-    "permission is not granted to the role": (
+    "permission-not-granted": (
         NotFound,
         "the role {role!r} has no permission for exactly these keys",
         '"kvdbctl role get" lists its permissions.',
     ),
-    "root user does not exist": (
+    "no-root-user": (
         Refused,
         "accounts cannot be enabled without the user root",
         'Run "kvdbctl user add root --role root".',
     ),
-    "root user does not have root role": (
+    "no-root-role": (
         Refused,
         "accounts cannot be enabled unless the user root has the role root",
         'Run "kvdbctl user grant-role root root".',
     ),
-    "invalid auth management": (
+    "root-must-remain": (
         Refused,
         "the user root and its role root must remain while accounts are enabled",
         "",
     ),
-    "the user was added without a password": (Refused, *NO_PASSWORD),
-    "authentication is not enabled": (NotEnabled, "accounts are disabled", ""),
-    "authentication failed, invalid user ID or password": (
+    "no-password": (Refused, *NO_PASSWORD),
+    "accounts-disabled": (NotEnabled, "accounts are disabled", ""),
+    "wrong-password": (
         WrongPassword,
         "the name or the password is wrong",
         "",
     ),
 }
-"""By the text of an error of etcd's API: the client's error, its text and its hint."""
+"""By the name of an error of etcd's API: the client's error, its text and its hint."""
 
 
 @dataclass(frozen=True)
@@ -138,7 +139,7 @@ class Accounts:
                 f"auth/{path}", fields, effect=effect
             )
         except ClientError as error:
-            known = _ERRORS.get(str(error).removeprefix("etcdserver: "))
+            known = _ERRORS.get(etcd_name_in(str(error)))
             if known is None:
                 raise
             kind, text, hint = known

@@ -1,30 +1,26 @@
 """
 `status --check`: which of a cluster's states, alarms and warnings need a person.
 
-Rule: a warning counts unless it is listed here, so a new one is never missed.  Warnings
-are recognized by their words, because members of every release send only those.
+Rule: a warning counts unless it is listed here, so a new one is never missed.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kvdb.client.model import Member, Status
+from kvdb.common.names.warnings import WarningName
 
 NOTES: Final = (
-    # What has mended itself, or is about to.
-    "had lost its data, and was replaced",
-    "which this member deletes once it is ready",  # only release 0.7.0
+    WarningName.MEMBER_REPLACED,  # it has mended itself
     # What the operator has chosen, and would hear of at every check.
-    "ms before they are on this member's disk",
-    "no access control: ",
-    "no encryption: ",
-    "no peer authentication: any host",
-    "* without access control: ",
+    WarningName.UNSYNCED_WRITES,
+    WarningName.NO_ACCESS_CONTROL,
+    WarningName.NO_ENCRYPTION,
+    WarningName.NO_PEER_AUTHENTICATION,
 )
-"""Phrases of the warnings that need nobody."""
+"""The warnings that need nobody."""
 
 _LASTING_CONDITIONS: Final = {
     "behind": "check the machine's disk, CPU and network, or lower the load",
@@ -61,24 +57,23 @@ def findings(members: Sequence[Member], views: Sequence[Status]) -> Iterator[str
     has_leader = any(one.role == "leader" for one in members)
     alike: dict[tuple[str, str], dict[int, str]] = {}
     for view in views:
-        for kind, text in _own_findings(view, has_leader):
-            # Each member measures for itself how long a fault of the cluster has
-            # lasted.
-            subject = re.sub(r"\d+ seconds", "", text)
+        for kind, name, text in _own_findings(view, has_leader):
+            # Each member measures for itself for how long there has been no backup.
+            subject = name if name == WarningName.BACKUP_OVERDUE else text
             alike.setdefault((kind, subject), {})[view.id] = text
     for (kind, _), texts in alike.items():
         noun = "members" if len(texts) > 1 else "member"
         yield f"{kind}, {noun} {', '.join(map(str, texts))}: {texts[min(texts)]}"
 
 
-def _own_findings(view: Status, has_leader: bool) -> Iterator[tuple[str, str]]:
-    """Yield the kind and the text of each finding in one member's status."""
+def _own_findings(view: Status, has_leader: bool) -> Iterator[tuple[str, str, str]]:
+    """Yield the kind, name and text of each finding in one member's status."""
     for name, step in _LASTING_CONDITIONS.items():
         # The caller has a line for a cluster that has no leader at all.
         if name in view.conditions and (has_leader or name != "no-leader"):
-            yield "conditions", f"{name}: {step}"
+            yield "conditions", name, f"{name}: {step}"
     for text in view.alarms:
-        yield "alarm", text
-    for text in view.warnings:
-        if not any(phrase in text for phrase in NOTES):
-            yield "warning", text
+        yield "alarm", "", text
+    for name, text in zip(view.warning_names, view.warnings, strict=True):
+        if name not in NOTES:
+            yield "warning", name, text

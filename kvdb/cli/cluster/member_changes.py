@@ -23,6 +23,7 @@ from kvdb.cli.runtime.session import Session
 from kvdb.client.errors import ClientError, Forbidden, NotFound, Refused
 from kvdb.client.model import Member
 from kvdb.common.api_limits import MAX_MEMBER_ID
+from kvdb.common.names.errors import ErrorName
 from kvdb.store.membership.peer_urls import read_url
 
 MAX_ID_ATTEMPTS: Final = 1000
@@ -164,8 +165,8 @@ async def _add(
         try:
             await session.client.add_member(node, url, learner=is_replica)
         except Refused as error:
-            if not str(error).startswith(f"member {node} "):
-                raise  # it is not about the id
+            if error.reason != ErrorName.MEMBER_ID_USED:
+                raise
         else:
             return node
     raise Refused(
@@ -365,6 +366,6 @@ async def _check_removed(session: Session, node: int) -> None:
         # Only the refusal of a removal tells a former member from an unknown one.
         await session.client.remove_member(node)
     except NotFound as error:
-        if "any more" not in str(error):
+        if error.reason != ErrorName.MEMBER_REMOVED:
             error.hint = _LIST_HINT
             raise

@@ -24,7 +24,7 @@ from kvdb.client.errors import NotFound, OutcomeUnknown, Refused, Unavailable
 from kvdb.client.model import Member
 from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.common.escaping import shell_word
-from kvdb.store.membership.peer_urls import url_problem
+from kvdb.store.membership.peer_urls import SCHEMES, read_url, url_problem
 
 if TYPE_CHECKING:
     from kvdb.cli.cluster.recorded_machines import RecordedMachines
@@ -75,7 +75,8 @@ def with_priorities(
 def _checked_url(url: str) -> str:
     if problem := url_problem(url):
         # The reason quotes the URL, in which a password must not be repeated.
-        has_reason = "is not a peer URL" in problem and "@" not in url
+        scheme, host, port = read_url(url)
+        has_reason = scheme in SCHEMES and host and port and "@" not in url
         raise click.UsageError(
             "invalid peer URL: use http://HOST:PORT or https://HOST:PORT"
             + (f"; {problem}" if has_reason else "")

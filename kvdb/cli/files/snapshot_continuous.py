@@ -257,6 +257,7 @@ def restore_continuous(
             same = f"--time {exact_utc(time_ms)}"
         note(
             f"restore the other members with {same}, and check that they print the same"
-            " cluster id"
+            " cluster id",
+            by_hand=True,
         )
     warn_unlocked(made.was_locked, cluster.without_accounts)

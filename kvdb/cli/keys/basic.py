@@ -26,6 +26,7 @@ from kvdb.client.errors import KEY_NOT_FOUND, ClientError, Conflict, NotFound
 from kvdb.common.api_limits import MAX_TTL, MAX_VALUE_BYTES
 from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
+from kvdb.common.names.errors import ErrorName
 from kvdb.transfer.caller import Readable
 
 if TYPE_CHECKING:
@@ -363,7 +364,7 @@ async def _explained(
                 f"the key exists: {escaped(key)}, at revision {error.revision}",
             )
             error.hint = "Without --if-absent, it is overwritten."
-        elif str(error) == KEY_NOT_FOUND:
+        elif error.reason == ErrorName.KEY_NOT_FOUND:
             error.args = (f"{error}: {escaped(key)}",)
             other = key[1:] if key.startswith(b"/") else b"/" + key
             with suppress(ClientError, ValueError):  # missing too, forbidden, or empty

@@ -7,7 +7,8 @@ from typing import Final
 
 from kvdb.cli.runtime.session import Session
 from kvdb.client.errors import Refused
-from kvdb.common.recorded_times import CLOCK_WARNING, describe_choice
+from kvdb.common.names.warnings import WarningName
+from kvdb.common.recorded_times import describe_choice
 
 _WITHOUT_TIMES: Final = (
     'Upgrade it, or use --revision: "kvdbctl history KEY" shows times.'
@@ -22,8 +23,9 @@ async def revision_by_time(session: Session, time_ms: int, stale: bool = False) 
     @raise Refused: the time is ambiguous, or the member's release knows no times.
     """
     # A wrong clock need not show in the recorded times, if few writes came through it.
-    for warning in (await session.client.status()).warnings:
-        if warning.startswith(CLOCK_WARNING):
+    status = await session.client.status()
+    for name, warning in zip(status.warning_names, status.warnings, strict=True):
+        if name == WarningName.CLOCK_SKEW:
             session.note(f"WARNING: {warning}")
     try:
         revision = await session.client.revision_at(time_ms / 1000, stale=stale)

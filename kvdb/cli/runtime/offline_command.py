@@ -163,11 +163,11 @@ def _why(error: OSError) -> str:
     return text if name is None else f"{name}: {text}"
 
 
-def note(text: str) -> None:
-    """Print a line to standard error."""
+def note(text: str, **more: object) -> None:
+    """Print a line to standard error, with `more` fields if it is JSON."""
     text = " ".join(text.split())
     if is_json(False):
-        click.echo(note_json(text), err=True)
+        click.echo(note_json(text, **more), err=True)
     else:
         click.echo(f"{NAME}: {printable(text, json_escape)}", err=True)
 
@@ -229,7 +229,8 @@ def warn_owner(directory: str, owner: tuple[int, int] | None) -> None:
     note(
         f"WARNING: {directory} belongs to {_user(os.geteuid())}, not to {user}: a node"
         f" that runs as {user} cannot open it.  Before its start, run: chown -R"
-        f" {shlex.quote(f'{user}:{group}')} {shlex.quote(directory)}"
+        f" {shlex.quote(f'{user}:{group}')} {shlex.quote(directory)}",
+        by_hand=True,
     )
 
 

@@ -15,6 +15,7 @@ from kvdb.client.network.addresses import query
 from kvdb.client.network.calls import Attempts, Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
 from kvdb.common.integers import integer_in
+from kvdb.common.names.errors import ErrorName
 
 REFUSAL_STATUSES: Final = frozenset(range(300, 500)) - RETRY_STATUSES - {422}
 """
@@ -104,7 +105,7 @@ async def _repeat(calls: Calls, attempts: Attempts) -> HTTPResponse:
 
 def is_about_integers(error: ClientError) -> bool:
     """Whether an addition was refused because of the key's value or the sum."""
-    return error.status == 422 and str(error).endswith("64-bit integer")
+    return error.reason in (ErrorName.NOT_AN_INTEGER, ErrorName.SUM_OUT_OF_RANGE)
 
 
 async def is_unknown_at(calls: Calls, endpoint: str) -> bool:

@@ -12,7 +12,6 @@ import json
 import math
 from typing import Any, Final
 
-from kvdb.client.errors import ClientError
 from kvdb.client.fallbacks.compound import FALLBACK_SECONDS
 from kvdb.client.network.exchange import HTTPRequest
 from kvdb.client.txn import body_of
@@ -36,11 +35,6 @@ class ChildrenSupport:
     def note_refusal(self) -> None:
         """Do without lists of children for `FALLBACK_SECONDS`."""
         self._missing_until = self._clock.seconds() + FALLBACK_SECONDS
-
-
-def is_about_children(error: ClientError) -> bool:
-    """Whether a member has refused a transaction only for its list of children."""
-    return "unknown field 'children'" in str(error)
 
 
 def with_whole_list(request: HTTPRequest) -> HTTPRequest:

@@ -24,6 +24,7 @@ from kvdb.client.network.calls import LOOK_FIRST, Calls
 from kvdb.client.operations.gateway import call_gateway
 from kvdb.client.txn import Compare, Get, Put, document_of
 from kvdb.common.key_range import with_prefix
+from kvdb.common.names.errors import ErrorName
 
 _NUMBERS: Final = {
     "revision": ("MOD", "mod_revision"),
@@ -45,16 +46,25 @@ async def put(
     try:
         result = await transact(calls, document)
     except BadRequest as error:
-        if not str(error).endswith(KEY_NOT_FOUND):
+        if error.reason != ErrorName.KEY_NOT_FOUND:
             raise
         if if_present:
-            raise Conflict("the key does not exist", 0, status=412) from error
-        raise NotFound(KEY_NOT_FOUND, endpoint=error.endpoint, status=404) from error
+            raise Conflict(
+                "the key does not exist", 0, status=412, reason=error.reason
+            ) from error
+        raise NotFound(
+            KEY_NOT_FOUND, endpoint=error.endpoint, status=404, reason=error.reason
+        ) from error
     if result.succeeded:
         return result.revision
     [found] = result.results
     revision = found.revision if isinstance(found, KeyValue) else 0
-    raise Conflict("the condition does not hold", revision, status=412)
+    raise Conflict(
+        "the condition does not hold",
+        revision,
+        status=412,
+        reason=ErrorName.CONDITION_FAILED,
+    )
 
 
 async def transact(calls: Calls, document: Mapping[str, Any]) -> TxnResult:

@@ -19,7 +19,7 @@ from kvdb.client.errors import ClientError, Compacted
 from kvdb.client.leased.renewer import RENEWALS, Renewer
 from kvdb.client.leased.tasks import Flag, is_discarded
 from kvdb.client.model import Delete, Event
-from kvdb.client.network.watch_proof import WatchProof
+from kvdb.client.operations.watch_proof import WatchProof
 from kvdb.client.watch import Watch
 
 

@@ -18,7 +18,6 @@ with `calls`.
     link_speed                    whether compressed responses pay
     login                         the credentials, from a file that may change
     addresses, events             URLs, and Server-Sent Events
-    watch_proof                   what the confirmations of a watch prove
     loop_reactor                  a reactor's timers on an asyncio event loop
     memory_connection             the connections of fake clusters
 """

@@ -68,6 +68,7 @@ from kvdb.client.network.exchange import (
 from kvdb.client.network.login import SECRET_POLL_SECONDS, FileLogin
 from kvdb.client.network.silences import Silences
 from kvdb.client.senders import is_from_member
+from kvdb.common.names.errors import ErrorName
 
 if TYPE_CHECKING:
     from kvdb.client.tls import TLS
@@ -223,7 +224,7 @@ class Attempts:
     @ivar full: the endpoints whose last response was that the disk is full.
     @ivar times_full: how many responses have said that.
     @ivar last: the last error of each endpoint.
-    @ivar status: that of the last response that did not settle the call.
+    @ivar status, reason: those of the last response that did not settle the call.
     @ivar count: the number of attempts so far.
     @ivar late_count: how many have skipped the back-off because the deadline was near.
     @ivar latest_at: when the latest attempt began.
@@ -239,6 +240,7 @@ class Attempts:
     remedy = ""
     times_full = 0
     status: int | None = None
+    reason = ""
     count = late_count = 0
     latest_at = 0.0
     suspects: frozenset[str] = frozenset()
@@ -281,6 +283,7 @@ class Attempts:
             response.status, response.headers, response.body, response.endpoint
         )
         self.last[response.endpoint], self.status = str(why), response.status
+        self.reason = why.reason
         self.hopeless, self.untrusted = isinstance(why, NoSpace), False
         if self.hopeless:
             self.full.add(response.endpoint)
@@ -311,6 +314,7 @@ class Attempts:
                 token,
                 endpoint=",".join(self.last),
                 hint=SAME_KEY if token else LOOK_FIRST,
+                reason=ErrorName.OUTCOME_UNKNOWN if self.reason else "",
             )
         if self.full and self.full == set(self.last):
             return NoSpace(
@@ -318,6 +322,7 @@ class Attempts:
                 endpoint=",".join(self.last),
                 hint="Free disk space on these members.",
                 status=507,
+                reason=ErrorName.NO_SPACE,
             )
         if self.untrusted:
             return NotTrusted(
@@ -329,6 +334,7 @@ class Attempts:
             told or "no response in time",
             endpoint=",".join(self.last),
             hint=CHECK_MAJORITY,
+            reason=self.reason,
         )
 
 

@@ -3,8 +3,9 @@ Operations that take more than one plain request, or are not of the HTTP API.
 
 ::
 
-    compound  transactions that also create a lease, end one, or list keys
-    renewal   the request that renews a lease, for the client and for its renewers
-    retries   repeats or withdraws a write whose outcome is unknown
-    gateway   calls of etcd's JSON API
+    compound     transactions that also create a lease, end one, or list keys
+    renewal      the request that renews a lease, for the client and for its renewers
+    watch_proof  what the confirmations of a watch prove
+    retries      repeats or withdraws a write whose outcome is unknown
+    gateway      calls of etcd's JSON API
 """

@@ -17,7 +17,6 @@ from kvdb.client.fallbacks.addition import REFUSAL_STATUSES
 from kvdb.client.fallbacks.children import (
     MAX_LISTED_KEYS,
     ChildrenSupport,
-    is_about_children,
     with_whole_list,
 )
 from kvdb.client.fallbacks.compound import SingleSteps, Steps, TxnClient
@@ -25,6 +24,7 @@ from kvdb.client.network.calls import Attempts, Calls, ReadAttempts
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
 from kvdb.client.txn import Compare, Operation, Put, body_of, document_of
 from kvdb.common.json_fields import text_field
+from kvdb.common.names.released_words import LACKS_CHILDREN
 
 
 class ListKeys(NamedTuple):
@@ -220,7 +220,7 @@ class Compound:
         if refusal and listed and listed.children:
             # Whatever sends the request again may reach a member of release 0.7.0.
             attempts.request = with_whole_list(attempts.request)
-            if is_about_children(refusal):
+            if LACKS_CHILDREN in (refusal.reason, attempts.reason):
                 self._children.note_refusal()
                 attempts.status = None
                 return await self._run(attempts, steps)

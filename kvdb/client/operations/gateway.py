@@ -10,19 +10,18 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from collections.abc import Mapping
-from typing import Any, Final, Literal, get_args
+from typing import Any, Literal, get_args
 
 from kvdb.client.errors import Refused, UnexpectedResponse
 from kvdb.client.network.calls import Attempts, Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
+from kvdb.client.senders import reason_of
 from kvdb.common.json_fields import parse_json
 from kvdb.common.manual import manual_page
+from kvdb.common.names.errors import ErrorName
 
 Effect = Literal["read", "repeatable", "once"]
 """What a call does: it only reads, it may be applied twice, or it must not be."""
-
-_MAY_BE_APPLIED: Final = (b"request timed out", b"changes may have been made")
-"""The texts of those responses with status 503 after which a change may be applied."""
 
 
 class _GatewayAttempts(Attempts):
@@ -37,17 +36,18 @@ class _GatewayAttempts(Attempts):
         return self.is_change
 
     def not_done(self, response: HTTPResponse) -> None:
+        reason = reason_of(response.status, response.body)
         if (
             self.request.target.startswith("/v3/auth/")
             and response.status == 429
-            and b"etcdserver: too many requests" in response.body
+            and reason == "too-many-requests"
         ):
             raise Refused(
                 "the limit on users, roles or a role's permissions is reached",
                 endpoint=response.endpoint,
                 hint=f"Delete some; see {manual_page('reference/limits.md')}.",
             )
-        if any(text in response.body for text in _MAY_BE_APPLIED):
+        if reason == ErrorName.OUTCOME_UNKNOWN:
             response = response._replace(status=504)
         super().not_done(response)
 

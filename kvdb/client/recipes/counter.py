@@ -49,6 +49,7 @@ from kvdb.client.recipes.context import Context
 from kvdb.client.txn import Encoded, Get
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.integers import MAX_MAGNITUDE, integer_in
+from kvdb.common.names.errors import ErrorName
 
 UPGRADE_CHECK_SECONDS: Final = 5.0
 """Seconds between two checks of whether a refused addition or transaction works now."""
@@ -370,7 +371,7 @@ class Counter:
                 idempotency_key=key,
             )
         except NotFound as error:
-            if "lease" not in str(error):
+            if error.reason != ErrorName.LEASE_NOT_FOUND:
                 raise  # from a proxy that refuses the key, so retries would never end
             raise Conflict("the key's lease has ended", 0) from error
         except (Forbidden, Unauthorized):

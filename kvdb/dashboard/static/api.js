@@ -19,12 +19,13 @@ const MAX_EVENT_CHARS = 32 << 20; // of one event of a watch; a value of 8 MiB t
  *
  * `status` is that of the response, or 0 if kvdb sent none; `own` is whether the error is
  * from kvdb itself.  `waitMs` is the time to wait before a retry.  `unknown` is whether a
- * write may have been applied nevertheless.
+ * write may have been applied nevertheless.  `reason` is the error's name, if it is known.
  */
 export class Problem extends Error {
-  constructor(status, detail, { hint = "", etag = null, own = false, waitMs = 0 } = {}) {
+  constructor(status, detail, { reason = "", hint = "", etag = null, own = false, waitMs = 0 } = {}) {
     super(detail);
     this.status = status;
+    this.reason = reason;
     this.hint = hint;
     this.etag = etag;
     this.own = own;
@@ -65,6 +66,13 @@ function headersOf(more) {
   return headers;
 }
 
+/** Names the error of an earlier member behind the same proxy; see kvdb/common/names/released_words.py. */
+function earlierReason(detail) {
+  if (/unknown query parameter 'keep_lease'/.test(detail)) return "lacks-keep-lease";
+  const [, what] = /^(key|lease|address) not found($|[:,] )/.exec(detail) ?? [];
+  return what ? `${what.replace("address", "route")}-not-found` : "";
+}
+
 /** `shown` are the credentials of the request; `quiet` suppresses the sign-in dialog. */
 async function problemOf(answer, shown, quiet = false) {
   let [text, told] = ["", null];
@@ -75,12 +83,14 @@ async function problemOf(answer, shown, quiet = false) {
     // Perhaps a proxy's page: the status must do.
   }
   // Gateways send problem details too; kvdb/client/senders.py tells them apart likewise.
-  const own = answer.status === 404 ? /^(key|lease|address) not found($|[:,] )/.test(told?.detail)
-    : text.startsWith('{"type": "about:blank", "title": "') && text.endsWith("}\n");
+  const isMembers = text.startsWith('{"type": "about:blank", "title": "') && text.endsWith("}\n");
+  const reason = (isMembers && told?.reason) || earlierReason(told?.detail);
+  const own = answer.status === 404 ? /^(key|lease|route)-not-found$/.test(reason) : isMembers;
   const detail = typeof told?.detail === "string" ? told.detail
     : `the server responded with ${answer.status} ${answer.statusText}`.trim();
   const seconds = Number(answer.headers.get("retry-after") ?? 0);
   const problem = new Problem(answer.status, detail, {
+    reason,
     hint: typeof told?.hint === "string" ? told.hint : "",
     etag: answer.headers.get("etag"),
     own,

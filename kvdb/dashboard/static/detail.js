@@ -29,7 +29,7 @@ const same = (a, b) => a.length === b.length && a.every((octet, at) => octet ===
 const holdsJSON = (octets) => isJSON(toText(octets) ?? "");
 
 /** Whether a member of 0.6.0 has refused a save, as it may behind a load balancer during an upgrade. */
-const isFromOldMember = (problem) => problem.status === 400 && /unknown query parameter 'keep_lease'/.test(problem.message);
+const isFromOldMember = (problem) => problem.reason === "lacks-keep-lease";
 
 export class Detail {
   key = null; // binary string; null for none or a new key

@@ -245,7 +245,7 @@ export class Keys {
       this.#showLive("wait", "Not live");
     } else this.#tree.close(level.prefix);
     this.#render();
-    showProblem(byId("list-problem"), capital(error.message) + ".", error.hint === "Try again." ? "" : error.hint,
+    showProblem(byId("list-problem"), capital(error.message) + ".", error.hint,
       [["Try again", again]]);
     if (error.lasting) return;
     const tree = this.#tree;

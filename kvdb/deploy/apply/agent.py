@@ -754,6 +754,7 @@ def outcome_of(status: int, output: str, log: str) -> dict[str, Any]:
     Interpret the exit status, output and errors of a `kvdbctl` that ran with `--json`.
 
     @return: its `output`, the `result` in it, its `notes`, and its `error` if any.
+        Advice for an operator who runs the command by hand is left out.
     """
     results, remarks = _objects(output), _objects(log)
     errors = [one["error"] for one in (*results, *remarks) if "error" in one]
@@ -761,7 +762,9 @@ def outcome_of(status: int, output: str, log: str) -> dict[str, Any]:
     return {
         "output": output,
         "result": next((one for one in results if "error" not in one), None),
-        "notes": [one["note"] for one in remarks if "note" in one],
+        "notes": [
+            one["note"] for one in remarks if "note" in one and "by_hand" not in one
+        ],
         "error": error if status else "",
     }
 

@@ -28,6 +28,7 @@ from typing import Any
 
 from attrs import evolve
 
+from kvdb.common.names.released_words import BY_HAND_NOTE
 from kvdb.deploy import templates
 from kvdb.deploy.administrator import UNFINISHED_FILE, Administrator
 from kvdb.deploy.apply.connection import Remote
@@ -139,8 +140,8 @@ class Refounding(ABC):
     def _result(self, host: str, done: Mapping[str, Any]) -> Any:
         """Show the remarks of a command that `host` has run, and return its result."""
         for text in done["notes"]:
-            # Such advice is for an operator who runs the command by hand.
-            if not re.search(r"chown|restore the other members", text):
+            # Earlier releases do not mark the advice for who runs them by hand.
+            if not re.search(BY_HAND_NOTE, text):
                 self._report(f"{host}: {text}")
         if done["error"]:
             raise DeployError(f"{host}: {done['error']}")

@@ -29,6 +29,7 @@ from kvdb.backup.encryption import IDENTITY_VARIABLE
 from kvdb.backup.file_directory import newest_backup
 from kvdb.backup.names import split_selector
 from kvdb.backup.storage.destination import is_continuous
+from kvdb.common.names.released_words import REVISION_NOTE
 from kvdb.common.recorded_times import exact_utc
 from kvdb.common.scratch_directory import scratch_directory
 from kvdb.deploy import machine_users, templates
@@ -424,9 +425,12 @@ class Restore(Refounding):
             # It holds the lock of its data, and this directory cannot log in at it.
             why = self._members.why_unhealthy(target.host)
         else:
-            # Without --yes, every release only describes the data, in these words.
-            done = self._try_offline(target, *self._recover_words(target))
-            if found := re.search(r"be committed is (\d+)", " ".join(done["notes"])):
+            words = self._recover_words(target)
+            if result := self._try_offline(target, *words, "--dry-run")["result"]:
+                return int(result["revision"])
+            # Before release 0.5.0, only a run without --yes describes the data.
+            done = self._try_offline(target, *words)
+            if found := re.search(REVISION_NOTE, " ".join(done["notes"])):
                 return int(found[1])
             why = done["error"]
         self._report(f"warning: the old data on {target.host} shows no revision: {why}")

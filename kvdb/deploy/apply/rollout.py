@@ -33,6 +33,7 @@ from typing import Any, Final, NoReturn
 
 from attrs import evolve
 
+from kvdb.common.names.released_words import UNKNOWN_OPTION
 from kvdb.deploy import machine_users, options, rotation, templates
 from kvdb.deploy.administrator import ADMIN_NAME, PASSWORD_FILE, Administrator
 from kvdb.deploy.apply import nightly, refusals, renewal
@@ -540,7 +541,7 @@ class Rollout:
         """
         chosen, name = dict(admin.record.options), templates.REJOIN_OPTION
         is_first = all(one.is_new for one in self.targets)
-        is_unknown = f" {name}: unknown option" in str(refusal)
+        is_unknown = UNKNOWN_OPTION.format(name=name) in str(refusal)
         if not (is_first and is_unknown and chosen.pop(name, False)):
             return False
         admin.change(evolve(admin.record, options=chosen))

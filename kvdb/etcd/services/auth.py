@@ -286,8 +286,7 @@ class Auth:
         user = self.backend.database.store.accounts.users.get(name)
         is_futile = user is not None and not user.secret
         if is_futile and caller.metadata.get("kvdb-require-password") is not None:
-            text = "etcdserver: the user was added without a password"
-            raise EtcdError(Code.FAILED_PRECONDITION, text)
+            raise errors.no_password()
         command = ChangeAccounts(AccountChange.SET_SECRET, name, secret=secret)
         yield from self._propose(command)
         return AuthUserChangePasswordResponse(header=self.backend.header())

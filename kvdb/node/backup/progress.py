@@ -17,6 +17,7 @@ from typing import Final
 from attrs import define, field
 from twisted.internet.interfaces import IReactorTime
 
+from kvdb.common.names.warnings import WarningName
 from kvdb.database import BackupStatus
 from kvdb.node.raft_state import RaftObserver, RaftState
 from kvdb.node.settings import NodeSettings
@@ -192,7 +193,7 @@ class BackupProgress(RaftObserver):
         if self.notice:
             yield self.notice
         if seconds > settings.backup_interval + OLD_SECONDS:
-            yield (
+            yield WarningName.BACKUP_OVERDUE.of(
                 f"no backup to {settings.backup_url} has been completed for"
                 f" {seconds:.0f} seconds: check the storage and the leader's log"
             )

@@ -20,7 +20,6 @@ from attrs import define, field
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from kvdb.common.recorded_times import CLOCK_WARNING
 from kvdb.store.commands import Member
 
 log = Logger(namespace="kvdb.node")
@@ -120,7 +119,7 @@ class Clocks:
 
 def _warning(node: int, offset: float) -> str:
     return (
-        f"{CLOCK_WARNING} {node} is {abs(offset):.0f} s"
+        f"the clock of member {node} is {abs(offset):.0f} s"
         f" {'ahead of' if offset > 0 else 'behind'} this member's, so the times of"
         " changes may be wrong: synchronize the clocks, for example with NTP"
     )

@@ -32,6 +32,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from kvdb.common.api_limits import MAX_MEMBER_ID
+from kvdb.common.names.errors import ErrorName
 from kvdb.database import (
     DatabaseError,
     MembershipRefused,
@@ -201,7 +202,10 @@ class Membership(RaftObserver):
 
     def _unknown(self, node_id: int) -> UnknownMember:
         was = " any more" if node_id in self.store.removed else ""
-        return UnknownMember(f"member {node_id} is not in the cluster{was}")
+        reason = ErrorName.MEMBER_REMOVED if was else None
+        return UnknownMember(
+            f"member {node_id} is not in the cluster{was}", reason=reason
+        )
 
     def next_id(self) -> int:
         """The id for a new member: one more than the highest that was ever used."""
@@ -285,6 +289,8 @@ class Membership(RaftObserver):
             return NotALearner(text)
         if outcome.reason is Reason.NOT_CAUGHT_UP:
             return NotCaughtUp(text, RETRY)
+        if outcome.reason in (Reason.IS_MEMBER, Reason.WAS_REMOVED):
+            return MembershipRefused(text, reason=ErrorName.MEMBER_ID_USED)
         return MembershipRefused(text)
 
     # Applying changes.

@@ -11,6 +11,7 @@ from attrs import evolve
 from kvdb.common.api_limits import MAX_REVISION, MAX_TTL
 from kvdb.common.key_range import one_key
 from kvdb.common.lanes import TURN_SECONDS
+from kvdb.common.names.errors import ErrorName
 from kvdb.http.body_quota import SHORT_BODY_BYTES
 from kvdb.http.checks import IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH, check_query
 from kvdb.http.request import ApiRequest
@@ -96,12 +97,12 @@ def written(outcome: Outcome) -> Response:
     if outcome.status is OutcomeStatus.DONE:
         return Response(204, headers=revision_headers(outcome.revision))
     if outcome.status is OutcomeStatus.NOT_FOUND:
-        raise Problem(404, "key not found")
+        raise Problem(404, "key not found", reason=ErrorName.KEY_NOT_FOUND)
     if outcome.status is OutcomeStatus.REFUSED:
         raise refused(outcome)
     if outcome.revision:
         raise _changed(outcome.revision)
-    raise Problem(412, "key not found")
+    raise Problem(412, "key not found", reason=ErrorName.KEY_NOT_FOUND)
 
 
 def _changed(revision: int) -> Problem:
@@ -134,9 +135,9 @@ def get(context: Context, request: ApiRequest) -> Steps[Response]:
     try:
         record = store.get(key, revision)
     except ValueError as error:
-        raise Problem(400, str(error)) from error
+        raise Problem(400, str(error), reason=ErrorName.FUTURE_REVISION) from error
     if record is None:
-        raise Problem(404, "key not found")
+        raise Problem(404, "key not found", reason=ErrorName.KEY_NOT_FOUND)
     headers, changed_at = request.headers, record.mod_revision
     if IF_MATCH in headers and not is_expected(headers[IF_MATCH], changed_at):
         raise _changed(changed_at)
@@ -208,7 +209,11 @@ def _put_keeping_lease(context: Context, put: Put) -> Steps[Response]:
         Transaction(compares, [step], (), put.idempotency_key)
     )
     if outcome.reason is Reason.NO_KEY:
-        raise Problem(404, "key not found, so it has no lease to keep")
+        raise Problem(
+            404,
+            "key not found, so it has no lease to keep",
+            reason=ErrorName.KEY_NOT_FOUND,
+        )
     if outcome.status is OutcomeStatus.DONE and not outcome.results[0]:
         record = context.database.store.get(put.key)
         changed_at = 0 if record is None else record.mod_revision

@@ -23,6 +23,7 @@ from kvdb.access.rights import reads
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.json_fields import text_field
 from kvdb.common.key_range import one_key
+from kvdb.common.names.errors import ErrorName
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
@@ -288,4 +289,8 @@ def _id_in(request: ApiRequest) -> int:
 
 
 def _not_found() -> Problem:
-    return Problem(404, "lease not found: it has ended, or was never granted")
+    return Problem(
+        404,
+        "lease not found: it has ended, or was never granted",
+        reason=ErrorName.LEASE_NOT_FOUND,
+    )

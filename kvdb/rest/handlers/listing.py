@@ -16,6 +16,7 @@ from attrs import field, frozen
 
 from kvdb.common.json_fields import text_field
 from kvdb.common.key_range import KeyRange, with_prefix
+from kvdb.common.names.errors import ErrorName
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response, json_response
@@ -134,7 +135,7 @@ def _open(context: Context, revision: int | None) -> RangeView:
     try:
         return context.database.store.open_range(revision)
     except ValueError as error:
-        raise Problem(400, str(error)) from error
+        raise Problem(400, str(error), reason=ErrorName.FUTURE_REVISION) from error
 
 
 def _records(

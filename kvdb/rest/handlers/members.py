@@ -9,6 +9,7 @@ from typing import Final
 from attrs import asdict
 from twisted.internet.defer import Deferred
 
+from kvdb.common.names.warnings import WarningName
 from kvdb.common.option_names import with_option_names
 from kvdb.common.version import __version__
 from kvdb.database import UnknownMember
@@ -74,6 +75,7 @@ def delete_root(context: Context, request: ApiRequest) -> Steps[Response]:
             404,
             str(error),
             f"To delete a key of digits, use /_/kv{name}.",
+            reason=error.reason,
         ) from error
     return response  # type: ignore[no-any-return]
 
@@ -207,7 +209,11 @@ def status(context: Context, request: ApiRequest) -> Response:
     fields["fingerprint"] = context.fingerprint()
     pools = context.pools()
     fields["pools"] = {limit.label: asdict(use) for limit, use in pools.items()}
-    fields["warnings"] = [*status.warnings, *pool_warnings(pools)]
+    fields["warnings"] = [
+        *WarningName.OTHER.of_all(status.warnings),
+        *WarningName.POOL_NEARLY_FULL.of_all(pool_warnings(pools)),
+    ]
+    fields["warning_names"] = [one.name for one in fields["warnings"]]
     names = context.settings.option_names
     for kind in ("alarms", "warnings"):
         fields[kind] = [with_option_names(text, names) for text in fields[kind]]

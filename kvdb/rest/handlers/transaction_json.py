@@ -157,7 +157,11 @@ def _each(
         except Problem as problem:
             detail = f"{name}, item {number + 1}: {problem}"
             raise Problem(
-                problem.status, detail, problem.hint, limit=problem.limit
+                problem.status,
+                detail,
+                problem.hint,
+                limit=problem.limit,
+                reason=problem.reason,
             ) from None
 
 

@@ -28,6 +28,7 @@ from attrs import define, field
 from kvdb.common.api_limits import CONFIRM_STEP_MS, MAX_REVISION
 from kvdb.common.json_fields import text_field
 from kvdb.common.key_range import one_key, with_prefix
+from kvdb.common.names.errors import ErrorName
 from kvdb.database import Change, CompactedRevision, DatabaseError, SlicedChanges, Watch
 from kvdb.http.checks import check_query
 from kvdb.http.request import ApiRequest
@@ -148,8 +149,11 @@ def get(context: Context, request: ApiRequest) -> Steps[StreamingResponse]:
     yield from context.wait(request, context.database.read_barrier())
     newest = context.database.store.revision
     if since is not None and since > newest:
-        # The Python client recognizes this refusal by its words.
-        raise Problem(400, f"revision {since} is in the future: the newest is {newest}")
+        raise Problem(
+            400,
+            f"revision {since} is in the future: the newest is {newest}",
+            reason=ErrorName.FUTURE_REVISION,
+        )
     reader.watch = context.database.watch(selection, since, reader)
     # The response may begin much later, if the client's access must be checked again.
     reader.watch.pause()

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, Protocol
 
 from kvdb.access.rights import Right
+from kvdb.common.names.errors import GENERAL_NAMES, ErrorName
 from kvdb.common.version import __version__
 from kvdb.former_names import keep_former_names
 from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS, PROBLEM
@@ -65,27 +66,10 @@ _PERMISSIONS: Final[Mapping[Right, str]] = {
 }
 
 _ERRORS: Final = {
-    400: "The request is invalid.",
-    401: "Access control is on, and the request has no valid credentials.",
-    403: "The user lacks a permission, or the request's `Origin` is not allowed.",
-    404: "The key, lease, member or file does not exist.",
-    408: "The request took too long to arrive.",
-    409: "The request conflicts with the cluster's state, or needs a newer release on"
-    " all members.",
-    410: "The revision has been compacted.",
-    412: "The condition in `If-Match` or `If-None-Match` does not hold.",
-    413: "The body or a value is too long.",
-    414: "A key or a prefix is too long.",
-    415: "The body has a content encoding.",
-    417: "The `Expect` header is not `100-continue`.",
-    421: "The member does not accept the name in the `Host` header.",
-    422: "The `Idempotency-Key` belongs to another request, a key is changed twice, or"
-    " the change exceeds a limit.",
-    429: "The client has sent too many wrong passwords or tokens.",
-    500: "An internal error has occurred.  A write may have been applied.",
-    503: "There is no leader, or the member is unhealthy, overloaded or stopping.",
-    504: "The outcome is unknown.  Retry with the same `Idempotency-Key`.",
-    507: "A disk is full.",
+    status: "  ".join(
+        f"`{one}`: {one.cause}" for one in ErrorName if status in one.statuses
+    )
+    for status in sorted(GENERAL_NAMES.keys() - {405})  # no operation has that one
 }
 _RETRY_AFTER: Final = {"Retry-After": integer("The seconds to wait before a retry.")}
 _ERROR_HEADERS: Final[Mapping[int, Json]] = {

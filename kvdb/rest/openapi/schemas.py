@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvdb.common.api_limits import MAX_MEMBER_ID, MAX_REVISION, MAX_TTL
+from kvdb.common.names.warnings import WarningName
 from kvdb.rest.handlers.listing import DEFAULT_KEYS, MAX_KEYS
 from kvdb.rest.handlers.transaction_json import CHILD_ORDERS, MAX_OPERATIONS
 from kvdb.rest.openapi.vocabulary import (
@@ -73,6 +74,8 @@ _PROBLEM: Final = {
     "status": integer("The HTTP status."),
     "detail": string("What is wrong."),
 }
+# Not an enum, with which generated clients would refuse the names of later releases.
+_REASON: Final = string("The stable name of the error, by which programs decide.")
 _HINT: Final = {"hint": string("What the client can do about it.")}
 
 
@@ -168,7 +171,7 @@ _KEYS: Final[dict[str, Json]] = {
     "EndEvent": record(
         "The data of a watch's `end` event, which is the error that ends the watch.",
         _event_kind("end") | _PROBLEM,
-        _HINT,
+        _HINT | {"reason": _REASON},
     ),
     "Revision": record(
         "A revision of the store.", {"revision": integer("The revision.")}
@@ -491,6 +494,12 @@ _STATUS: Final[dict[str, Json]] = {
         },
         {
             "backup": ref("BackupStatus"),
+            "warning_names": array(
+                string(),
+                "The stable name of each of `warnings`, in the same order: "
+                + ", ".join(f"`{name}`" for name in WarningName)
+                + ".",
+            ),
             "fingerprint": string(
                 "The cluster's id and, after spaces, `ID=DIGEST` for the data"
                 " directories of some members; empty until the member has joined.  Two"
@@ -599,10 +608,7 @@ _ERRORS: Final[dict[str, Json]] = {
         _PROBLEM,
         {
             **_HINT,
-            "reason": string(
-                "`not-caught-up` if a learner cannot be promoted yet, and"
-                " `waiting-writes` if the member has too many writes to do."
-            ),
+            "reason": _REASON,
             "code": integer("The gRPC status, only for an unknown call of etcd's API."),
             "message": string("Accompanies `code`."),
         },

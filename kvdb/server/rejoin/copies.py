@@ -2,8 +2,8 @@
 Names and reports the data that a member with `--rejoin` has moved aside.
 
 Rule: only a person deletes such a copy, because no member can prove that the cluster
-has all of its writes.  After a rollback of disks, even an entry with the same index and
-term can have other contents.
+has all of its writes.  After disks were restored from snapshots, even an entry with the
+same index and term can have other contents.
 """
 
 from __future__ import annotations

@@ -24,6 +24,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.common.names.warnings import WarningName
 from kvdb.health import Condition
 from kvdb.node.node import Node
 from kvdb.peer.exchanges import Exchanges
@@ -205,8 +206,8 @@ class Rejoiner:
 
     def warnings(self) -> Iterator[str]:
         """Yield the warnings about data that was moved aside, and about `--cluster`."""
-        yield from self._copies.warnings()
-        yield from self._list_warnings()
+        yield from WarningName.DATA_MOVED_ASIDE.of_all(self._copies.warnings())
+        yield from WarningName.OUTDATED_CLUSTER_OPTION.of_all(self._list_warnings())
 
     def _list_warnings(self) -> Iterator[str]:
         node, listed = self._node, self._settings.other_peer_urls

@@ -1,25 +1,28 @@
 """What `status --check` counts."""
 
-import ast
 from types import SimpleNamespace
-
-import pytest
 
 from kvdb.cli.cluster.findings import NOTES, findings
 from kvdb.client.model import Member
-from tests.support import ROOT
 
 MEMBERS = [Member(1, "http://db1:1", "leader", client_url="http://db1:2")]
 
 
-def view(alarms=(), warnings=(), node=1, conditions=()):
+def view(alarms=(), warnings=(), node=1, conditions=(), names=()):
     return SimpleNamespace(
-        id=node, conditions=conditions, alarms=alarms, warnings=warnings
+        id=node,
+        conditions=conditions,
+        alarms=alarms,
+        warnings=warnings,
+        warning_names=names,
     )
 
 
 def test_alarms_and_unknown_warnings_count_and_notes_do_not():
-    found = findings(MEMBERS, [view(["it burns"], ["a new risk", *NOTES])])
+    found = findings(
+        MEMBERS,
+        [view(["it burns"], ["a new risk", *"x" * len(NOTES)], names=["new", *NOTES])],
+    )
     assert list(found) == ["alarm, member 1: it burns", "warning, member 1: a new risk"]
 
 
@@ -29,7 +32,10 @@ def test_a_member_that_cannot_be_asked_does_not_pass():
 
 
 def test_what_several_members_report_is_one_line():
-    views = [view([], [f"no backup for {70 + n} seconds"], n) for n in (1, 2, 3)]
+    views = [
+        view([], [f"no backup for {70 + n} seconds"], n, names=["backup-overdue"])
+        for n in (1, 2, 3)
+    ]
     [line] = findings(MEMBERS, views)
     assert line == "warning, members 1, 2, 3: no backup for 71 seconds"
 
@@ -38,18 +44,3 @@ def test_a_member_without_a_leader_is_named_only_if_there_is_one():
     views = [view(conditions=["no-leader"])]
     assert list(findings(MEMBERS, views))
     assert not list(findings([Member(1, "http://db1:1", "candidate")], views))
-
-
-# Only release 0.7.0 deletes copies.
-@pytest.mark.parametrize("phrase", [one for one in NOTES if "deletes" not in one])
-def test_a_member_still_uses_the_words_of_each_note(phrase):
-    files = (
-        "node/members/replacements",
-        "node/status",
-        "server/security",
-    )
-    assert any(
-        isinstance(node, ast.Constant) and phrase in str(node.value)
-        for name in files
-        for node in ast.walk(ast.parse((ROOT / f"kvdb/{name}.py").read_text()))
-    )

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 
@@ -12,6 +13,7 @@ from kvdb.offline.backup_store import open_backup
 from kvdb.backup.file_format import BadBackup
 from kvdb.backup.histories import Notice, folder_of, register
 from kvdb.backup.storage.directory import DirectoryStorage
+from kvdb.common.names.released_words import BY_HAND_NOTE
 from kvdb.common.recorded_times import exact_utc
 from kvdb.offline.directory import read_store
 from tests.backup.shipped import HOUR_MS, OWNER, Shipped, state_of
@@ -93,6 +95,7 @@ def test_members_get_the_same_store_from_other_objects(tmp_path, cluster):
     url = cluster.storage.url
     first = restore(url, tmp_path / "1")
     assert "--revision 8" in first.stderr
+    assert re.search(BY_HAND_NOTE, first.stderr)
     cluster.full()
     cluster.puts(1)
     cluster.writer.prune(cluster.now_ms)

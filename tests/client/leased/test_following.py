@@ -5,7 +5,7 @@ from twisted.internet.defer import Deferred
 
 from kvdb.client import Client
 from kvdb.client.network.calls import Calls
-from kvdb.client.network.watch_proof import REPLACE_SECONDS, WatchProof
+from kvdb.client.operations.watch_proof import REPLACE_SECONDS, WatchProof
 from kvdb.http.streaming import Sink
 from kvdb.rest.handlers import watch
 from kvdb.simulation.machine import CLIENT_PORT
@@ -104,7 +104,7 @@ def test_a_deletion_is_noticed_as_soon_as_with_polls(monkeypatch, fault, phase):
 
 
 def test_a_stream_whose_proofs_have_drifted_is_replaced(monkeypatch):
-    monkeypatch.setattr("kvdb.client.network.watch_proof.REPLACE_SECONDS", 5)
+    monkeypatch.setattr("kvdb.client.operations.watch_proof.REPLACE_SECONDS", 5)
     scene = Scene(monkeypatch)
     scene.member.reactor.run_at(0.5)
     scene.run(6)
@@ -114,7 +114,7 @@ def test_a_stream_whose_proofs_have_drifted_is_replaced(monkeypatch):
 
 
 def test_the_old_stream_is_read_while_its_replacement_connects(monkeypatch):
-    monkeypatch.setattr("kvdb.client.network.watch_proof.REPLACE_SECONDS", 1)
+    monkeypatch.setattr("kvdb.client.operations.watch_proof.REPLACE_SECONDS", 1)
     connecting = []
 
     async def connect_one(*_):

@@ -35,6 +35,8 @@ pytestmark = pytest.mark.slow
 class Machine(simulated.Machine):
     """A machine whose member belongs to the cluster that its data names."""
 
+    has_dry_run = True
+
     @property
     def state(self):
         path = self.data / "log/state"
@@ -118,10 +120,13 @@ class Machine(simulated.Machine):
                 self.state | {"cluster_id": f"recovered on {self.host}"},
                 words["--to"],
             )
+        elif "--dry-run" in words and not self.has_dry_run:
+            return 2, "", json.dumps({"error": "No such option"})
         elif "--dry-run" in words:
             return 0, json.dumps(self.state | {"is_damaged": False, "warnings": []}), ""
         else:
-            note = f"known to be committed is {self.state['revision']}"
+            said = "revision" if self.has_dry_run else "known to be committed is"
+            note = f"{said} {self.state['revision']}"
             return 1, "", json.dumps({"note": note})
         state["revision"] += int(words.get("--revision-step", REVISION_STEP))
         state |= {"voters": words["--cluster"].split(","), "replicas": []}
@@ -367,8 +372,12 @@ def test_a_resumed_recovery_plans_no_restart_of_the_recovered_member(site, monke
     assert site.restarts == list(HOSTS[:2])
 
 
-def test_a_restore_passes_the_revision_of_a_survivor_and_retires_lost_users(site):
+@pytest.mark.parametrize("has_dry_run", [True, False])
+def test_a_restore_passes_the_revision_of_a_survivor_and_retires_lost_users(
+    site, has_dry_run
+):
     *lost, survivor = site.machines.values()
+    survivor.has_dry_run = has_dry_run
     before = set(needed_users(site.admin().record))
     survivor.running = None
     survivor.store(survivor.state | {"revision": 7 * REVISION_STEP})

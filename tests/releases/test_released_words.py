@@ -1,0 +1,167 @@
+"""
+Today's messages keep the words by which released programs decide, and today's programs
+decide without them.
+"""
+
+import json
+import re
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import MagicMock
+
+import pytest
+
+from kvdb.cli.cluster.findings import findings
+from kvdb.client import ClientError, NotFound, UnexpectedResponse
+from kvdb.client.errors import error_of
+from kvdb.client.model import status_of
+from kvdb.client.testing import FakeCluster
+from kvdb.common.names import released_words as released
+from kvdb.common.names.warnings import WarningName
+from kvdb.etcd import errors as etcd_errors
+from kvdb.http.responses import Problem
+from kvdb.node.backup.progress import BackupProgress
+from kvdb.node.health import clocks
+from kvdb.server.security import Security
+from kvdb.store.commands import Put
+from tests.node.cluster import Cluster
+from tests.node.served import Served
+
+NEW_MEMBER = b'{"id": %d, "url": "http://new:1"}'
+REQUESTS = [
+    ("future-revision", "GET", "/_/watch?since=99"),
+    ("future-revision", "GET", "/text?revision=99"),
+    ("key-not-found", "GET", "/none"),
+    ("key-not-found", "DELETE", "/none"),
+    ("key-not-found", "PUT", "/none?keep_lease=true"),
+    ("key-not-found", "PUT", "/none", b"", 'If-Match: "2"\r\n'),
+    ("lease-not-found", "POST", "/_/leases/7b"),
+    ("lease-not-found", "PUT", "/k?lease=7b"),
+    ("route-not-found", "GET", "/_/none"),
+    ("route-not-found", "GET", "/_/rates"),
+    ("member-removed", "DELETE", "/_/members/2"),
+    ("member-not-found", "DELETE", "/_/members/9"),
+    ("member-id-used", "POST", "/_/members", NEW_MEMBER % 1),
+    ("member-id-used", "POST", "/_/members", NEW_MEMBER % 2),
+    ("not-an-integer", "POST", "/_/add?key=/text"),
+    ("sum-out-of-range", "POST", "/_/add?key=/most"),
+]
+
+
+@pytest.fixture
+def served():
+    cluster = Cluster(1)
+    cluster.until(lambda: all(node.is_ready() for node in cluster.nodes()))
+    cluster.run(1)
+    node = cluster.leader()
+    cluster.result(node.write(Put(b"/text", b"blue")))
+    cluster.result(node.write(Put(b"/most", b"%d" % (2**63 - 1))))
+    cluster.result(node.add_member(2, "http://gone:1"))
+    cluster.result(node.remove_member(2))
+    return Served(cluster, node)
+
+
+def reword_errors(monkeypatch):
+    monkeypatch.setattr(Problem, "__str__", lambda _: "other words")
+
+
+def refusals(served):
+    for name, *request in REQUESTS:
+        [reply] = served.begin(*request).replies()
+        yield name, reply.status, reply.body
+
+
+def test_errors_keep_their_words_and_layout(served):
+    seen = set()
+    for name, status, body in refusals(served):
+        fields = json.loads(body)
+        assert re.fullmatch(released.PROBLEM_LAYOUT, body)
+        assert list(fields)[3:5] == ["detail", "reason"]
+        assert released.error_name_in(status, fields["detail"]) == name
+        assert fields["reason"] == name
+        seen.add((status, name))
+    frozen = released.ERROR_WORDS
+    assert seen == {(status, name) for status in frozen for name in frozen[status]}
+
+
+def test_other_words_fail_that_check_and_change_no_name(served, monkeypatch):
+    reword_errors(monkeypatch)
+    with pytest.raises(AssertionError):
+        test_errors_keep_their_words_and_layout(served)
+    for name, status, body in refusals(served):
+        assert error_of(status, {}, body, "").reason == name
+
+
+def test_the_errors_of_earlier_members_get_the_same_names(served):
+    for name, status, body in refusals(served):
+        earlier = body.replace(b', "reason": "%b"' % name.encode(), b"")
+        assert error_of(status, {}, earlier, "").reason == name
+
+
+def test_the_client_decides_without_words(monkeypatch):
+    reword_errors(monkeypatch)
+    cluster = FakeCluster()
+    client = cluster.client()
+    cluster.run(client.put("/text", "blue"))
+    assert cluster.run(client.get("/none", default=None)) is None
+    with pytest.raises(NotFound) as missing:
+        cluster.run(client.get("/none"))
+    assert missing.value.key == b"/none"
+    with pytest.raises(ValueError, match="other words"):
+        cluster.run(client.counter("/text").add())
+    for member in (2, 3):
+        cluster.stop(member)
+    with pytest.raises(ClientError) as refused:
+        cluster.run(cluster.client(timeout=1).get("/text"))
+    assert refused.value.reason == "no-leader"
+
+
+@pytest.mark.parametrize(("reason", "end"), [("key-not-found", ""), ("NotFound", "\n")])
+def test_the_404_of_a_gateway_stays_foreign(reason, end):
+    fields = {"type": "about:blank", "title": "", "status": 404, "detail": "no route"}
+    body = json.dumps(fields | {"reason": reason}) + end
+    error = error_of(404, {}, body.encode(), "")
+    assert (type(error), error.reason) == (UnexpectedResponse, "")
+
+
+def test_etcd_s_api_keeps_its_words():
+    made = [one() for one in vars(etcd_errors).values() if isinstance(one, partial)]
+    assert {released.etcd_name_in(str(one)) for one in made} >= set(released.ETCD_WORDS)
+
+
+def real_warnings(served):
+    """Yield a warning of each kind that released commands recognize."""
+    exposed = MagicMock(peer_url="http://10.0.0.1:1", peer_address="10.0.0.1")
+    exposed._settings = SimpleNamespace(allowed_origins=["*"], peer_tls=None)
+    exposed._identifies_clients = lambda _: False
+    exposed._exposure_warnings = partial(Security._exposure_warnings, exposed)
+    exposed.listeners = [MagicMock(host="db1", port=1, is_local=False, has_tls=False)]
+    yield from Security._protection_warnings(exposed)
+    overdue = MagicMock(notice="", unprotected_seconds=lambda: 9999)
+    overdue.settings.backup_interval = 1
+    yield from BackupProgress._other_warnings(overdue)
+    yield WarningName.CLOCK_SKEW.of(clocks._warning(2, 60))
+    object.__setattr__(served.node.settings, "sync_interval", 0.01)
+    served.node.store.replacements[2] = MagicMock(time_ms=0, successor=3)
+    served.node.more_warnings = tuple
+    yield from served.node.status().warnings
+
+
+def test_warnings_keep_their_words(served):
+    warnings = list(real_warnings(served))
+    names = [one.name for one in warnings]
+    assert [released.warning_name_in(one) for one in warnings] == names
+    assert set(names) == set(released.WARNING_WORDS)
+
+
+@pytest.mark.parametrize("member", ["today's", "reworded", "earlier"])
+def test_the_check_decides_without_words(served, member):
+    warnings = list(real_warnings(served))
+    served.node.more_warnings = lambda: warnings
+    fields = served.json("/_/status")
+    if member == "reworded":
+        fields["warnings"] = [f"text {n}" for n, _ in enumerate(fields["warnings"])]
+    elif member == "earlier":
+        del fields["warning_names"]
+    status = status_of(fields, "")
+    assert len(list(findings(status.members, [status]))) == 2  # the backup, the clock
