@@ -27,13 +27,7 @@ from typing import Any, Final, TypeVar
 from attrs import define, field
 from rich.console import Console
 
-from benchmarks.process import (
-    LOOPBACK,
-    Process,
-    clean_environment,
-    free_ports,
-    kill_all,
-)
+from benchmarks.process import LOOPBACK, Process, clean_environment, kill_all
 from benchmarks.systems.kvdb import TWISTD
 from kvdb.node.backup.online import Backups
 from kvdb.offline.backups.archive import verify
@@ -47,6 +41,7 @@ from kvdb.store.commands import Member, Put
 from kvdb.store.engine.rocks import RocksEngines
 from kvdb.store.store import Store
 from kvdb.wal.unsynced import this_boot
+from tests.support.host import free_ports
 
 MEMBERS: Final = 3
 VALUE_BYTES: Final = 100

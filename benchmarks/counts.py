@@ -13,11 +13,12 @@ from typing import Final
 from benchmarks.comparison import PAGE_KEYS
 from benchmarks.footprint import VALUE_BYTES
 from benchmarks.load import Kind, Load
-from benchmarks.process import Failed, until
+from benchmarks.process import Failed
 from benchmarks.rounds import Cost, Measurement, Point, measure
 from benchmarks.run import Run
 from benchmarks.systems.base import System
 from benchmarks.systems.kvdb import KvdbGrpc
+from tests.support.host import until
 
 SUITE: Final = "counts"
 

@@ -22,8 +22,9 @@ from typing import Final
 import grpc
 from rich.console import Console
 
-from benchmarks.process import LOOPBACK, free_ports
+from benchmarks.process import LOOPBACK
 from kvdb.etcd.messages import SnapshotResponse, StatusResponse, TxnRequest
+from tests.support.host import free_ports
 
 MAX_RESTORE_BYTES: Final = 300_000_000
 """The goal for the peak resident memory of a restore."""

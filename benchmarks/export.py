@@ -23,9 +23,10 @@ from typing import Final
 from rich.console import Console
 
 from benchmarks.backup import running
-from benchmarks.process import LOOPBACK, clean_environment, free_ports
+from benchmarks.process import LOOPBACK, clean_environment
 from kvdb.transfer.formats.json_lines import END_FIELDS, header_fields, key_fields
 from kvdb.transfer.key_source import SourceKey
+from tests.support.host import free_ports
 
 MAX_COMMAND_BYTES: Final = 300_000_000
 """The goal for the peak resident memory of an export or an import."""

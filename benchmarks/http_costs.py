@@ -9,11 +9,9 @@ whose costs are equal for all requests and would hide the differences.
 
 from __future__ import annotations
 
-import ctypes
 import json
 import secrets
 import socket
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Final
@@ -155,14 +153,14 @@ class _Connections:
         @raise Failed, BadAnswer, OSError: a request did not succeed.
         """
         encoded = [request.encode(self.member.address) for request in requests]
-        before = _cpu_seconds(self.member)
+        before = self.member.process.usage().cpu_seconds
         for first in range(0, len(encoded), CONNECTIONS):
             batch = encoded[first : first + CONNECTIONS]
             for connection, data in zip(self.sockets, batch, strict=False):
                 connection.sendall(data)
             for place, connection in enumerate(self.sockets[: len(batch)]):
                 _expect_success(connection, requests[first + place])
-        return (_cpu_seconds(self.member) - before) / len(requests) * 1e6
+        return (self.member.process.usage().cpu_seconds - before) / len(requests) * 1e6
 
 
 def _expect_success(connection: socket.socket, request: Request) -> None:
@@ -173,15 +171,6 @@ def _expect_success(connection: socket.socket, request: Request) -> None:
                 return
             raise Failed(f"{request.method} {request.path} has the status {status}")
     raise Failed(f"{request.method} {request.path} got no response")
-
-
-def _cpu_seconds(member: Member) -> float:
-    """Read the member's CPU clock; the ticks in /proc are too coarse for this suite."""
-    clock = ctypes.c_int()
-    pid = member.process.running.pid
-    if ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
-        raise Failed(f"the CPU time of {member.process.name} cannot be read")
-    return time.clock_gettime(clock.value)
 
 
 @contextmanager

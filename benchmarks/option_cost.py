@@ -33,9 +33,10 @@ from benchmarks import wrk
 from benchmarks.dialect import Request
 from benchmarks.goload import Goload
 from benchmarks.load import Kind, Load
-from benchmarks.process import Failed, until
+from benchmarks.process import Failed
 from benchmarks.systems.base import fresh_directory, running
 from benchmarks.systems.kvdb import Kvdb
+from tests.support.host import until
 
 WARM_UP_SECONDS: Final = 1
 KEYS: Final = 100_000

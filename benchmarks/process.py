@@ -8,70 +8,23 @@ a condition with a timeout.
 from __future__ import annotations
 
 import os
-import resource
 import shutil
 import signal
-import socket
 import subprocess
-import time
-from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import define, field, frozen
 
-from kvdb.embed.ports import reserve_port
+from tests.support.host import Failed, children_cpu_seconds, cpu_times
 
 PATIENCE_SECONDS: Final = 30.0
-"""Default timeout of a condition."""
-
-POLL_SECONDS: Final = 0.01
-"""Interval between two checks of a condition."""
+"""How long a process or a single request may take."""
 
 LOOPBACK: Final = "127.0.0.1"
 
-MAX_RESERVED_PORTS: Final = 128
-"""The most ports that stay reserved: more than the clusters that run at one time have,
-and few enough to leave the file descriptors to a load's connections."""
-
-_RESERVED: Final[deque[socket.socket]] = deque()
-_TICKS_PER_SECOND: Final = os.sysconf("SC_CLK_TCK")
 _LOG_TAIL_BYTES: Final = 4096
-
-T = TypeVar("T")
-
-
-class Failed(Exception):
-    """An operation failed; the message is one line."""
-
-
-def until(
-    condition: Callable[[], T], what: str, seconds: float = PATIENCE_SECONDS
-) -> T:
-    """
-    Wait until `condition` returns a true value, and return it.
-
-    @raise Failed: it did not within `seconds`.
-    """
-    deadline = time.monotonic() + seconds
-    while True:
-        value = condition()
-        if value:
-            return value
-        if time.monotonic() > deadline:
-            raise Failed(f"{what}: not within {seconds:g} s")
-        time.sleep(POLL_SECONDS)
-
-
-def free_ports(count: int) -> list[int]:
-    """Reserve free ports, so that a restarted member still finds its own free."""
-    sockets = [reserve_port(LOOPBACK) for _ in range(count)]
-    ports = [one.getsockname()[1] for one in sockets]
-    _RESERVED.extend(sockets)
-    while len(_RESERVED) > MAX_RESERVED_PORTS:
-        _RESERVED.popleft().close()
-    return ports
 
 
 def clean_environment(*prefixes: str) -> dict[str, str]:
@@ -132,15 +85,14 @@ def usage_of(pid: int) -> Usage:
     """
     @raise Failed: there is no such process, or it cannot be inspected.
     """
-    place = Path(f"/proc/{pid}")
     try:
-        stat = (place / "stat").read_text().rpartition(")")[2].split()
+        user, system = cpu_times(pid)
         memory = status_of(pid)
     except OSError as error:
         raise Failed(f"process {pid} cannot be inspected: {error}") from error
     return Usage(
-        int(stat[11]) / _TICKS_PER_SECOND,
-        int(stat[12]) / _TICKS_PER_SECOND,
+        user,
+        system,
         memory.get("VmRSS", 0) * 1024,
         memory.get("RssAnon", 0) * 1024,
         memory.get("VmHWM", 0) * 1024,
@@ -277,11 +229,6 @@ class Done:
     cpu_seconds: float
 
 
-def _children_cpu() -> float:
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return used.ru_utime + used.ru_stime
-
-
 def run_to_end(
     command: list[str],
     seconds: float,
@@ -295,7 +242,7 @@ def run_to_end(
     @raise Failed: it cannot be started, fails, or takes too long.
     """
     name = Path(command[0]).name
-    before = _children_cpu()
+    before = children_cpu_seconds()
     try:
         popen = subprocess.Popen(
             command,
@@ -319,4 +266,4 @@ def run_to_end(
     if popen.returncode:
         said = (errors or output).decode(errors="replace").strip().splitlines()
         raise Failed(f"{name} failed: {said[-1][:300] if said else popen.returncode}")
-    return Done(output.decode(errors="replace"), _children_cpu() - before)
+    return Done(output.decode(errors="replace"), children_cpu_seconds() - before)

@@ -16,9 +16,10 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.dialect import Request, ask
-from benchmarks.process import LOOPBACK, Failed, Process, free_ports, until
+from benchmarks.process import LOOPBACK, Failed, Process
 from benchmarks.systems.base import HttpCluster
 from benchmarks.systems.kvdb import Kvdb
+from tests.support.host import free_ports, until
 
 GUIDE: Final = Path(__file__).parent.parent / "docs/guides/proxies.md"
 NAME: Final = "db.example.org"

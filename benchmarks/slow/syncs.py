@@ -19,7 +19,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from benchmarks.process import Failed, Process, status_of, until
+from benchmarks.process import Failed, Process, status_of
+from tests.support.host import until
 
 SYNC_CALLS: Final = "fsync,fdatasync"
 

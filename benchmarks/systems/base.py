@@ -22,8 +22,9 @@ from benchmarks.dialect import Answer, Dialect, Request, ask
 from benchmarks.fill import fill
 from benchmarks.goload import Goload
 from benchmarks.load import Figures, Kind, Load
-from benchmarks.process import LOOPBACK, Failed, Process, Usage, kill_all, until
+from benchmarks.process import LOOPBACK, Failed, Process, Usage, kill_all
 from benchmarks.slow.links import Relay
+from tests.support.host import until
 
 MEMBERS: Final = 3
 """Default number of members of a cluster."""

@@ -17,14 +17,9 @@ from attrs import define
 from benchmarks import dialect
 from benchmarks.dialect import Dialect, Request
 from benchmarks.goload import Goload
-from benchmarks.process import (
-    Failed,
-    Process,
-    clean_environment,
-    free_ports,
-    run_to_end,
-)
+from benchmarks.process import Failed, Process, clean_environment, run_to_end
 from benchmarks.systems.base import GrpcCluster, HttpCluster, Member
+from tests.support.host import free_ports
 
 QUOTA_BYTES: Final = 8 << 30
 """Some suites write more than the default of 2 GiB."""

@@ -12,8 +12,9 @@ from attrs import define
 
 from benchmarks import dialect
 from benchmarks.dialect import Dialect, Request
-from benchmarks.process import Process, clean_environment, free_ports
+from benchmarks.process import Process, clean_environment
 from benchmarks.systems.base import GrpcCluster, HttpCluster, Member
+from tests.support.host import free_ports
 
 TWISTD: Final = str(Path(sys.executable).parent / "twistd")
 

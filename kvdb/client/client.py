@@ -55,7 +55,6 @@ from kvdb.client.errors import (
     UnexpectedResponse,
     revision_of_etag,
 )
-from kvdb.client.fallbacks.addition import AdditionSupport
 from kvdb.client.lease_calls import LeaseCalls
 from kvdb.client.listing import Listing
 from kvdb.client.network.addresses import (
@@ -67,6 +66,7 @@ from kvdb.client.network.addresses import (
 from kvdb.client.network.calls import Attempts, Calls, Endpoints, Wiring
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, Transport
 from kvdb.client.network.login import FileLogin
+from kvdb.client.operations.addition import AdditionSupport
 from kvdb.client.value import Value
 from kvdb.common import fingerprint
 from kvdb.common.api_limits import MAX_TTL

@@ -19,11 +19,12 @@ from kvdb.client.network.addresses import query
 from kvdb.client.network.back_off import Urgency
 from kvdb.client.network.calls import Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
-from kvdb.client.operations.renewal import renewal_request, ttl_in
+from kvdb.client.operations.renewal import renew_with
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.late_imports import late_imports
 
 if TYPE_CHECKING:
+    from kvdb.client.leased.key import KeySupport
     from kvdb.client.leased.tasks import Task
     from kvdb.client.leased.withdrawals import Withdrawals
     from kvdb.client.leases import KeptLease
@@ -61,7 +62,7 @@ class LeaseCalls:
         @return: the lease's time to live, in seconds.
         @raise NotFound: the lease has ended.
         """
-        return await self._renew(self._holder_calls, arguments.lease_id("lease", lease))
+        return await renew_with(self._holder_calls, arguments.lease_id("lease", lease))
 
     async def renew_within(self, lease: str, seconds: float) -> int:
         """
@@ -71,10 +72,7 @@ class LeaseCalls:
         seconds = arguments.seconds("seconds", seconds)
         one = min(seconds / 3, self._calls.attempt_timeout)
         calls = self._calls.within(seconds, one, Urgency.HOLDER)
-        return await self._renew(calls, arguments.lease_id("lease", lease))
-
-    async def _renew(self, calls: Calls, lease: str) -> int:
-        return ttl_in(await calls.call(renewal_request(lease)))
+        return await renew_with(calls, arguments.lease_id("lease", lease))
 
     async def end_lease(self, lease: str) -> None:
         """
@@ -160,6 +158,16 @@ class LeaseCalls:
             from kvdb.client.leased.withdrawals import Withdrawals
 
         return Withdrawals(self._calls, Tasks(self._reactor, self._tasks))
+
+    @property
+    def _key_support(self: Any) -> KeySupport:
+        """Everything that the lower layer `leased` may use of this client."""
+        with late_imports:
+            from kvdb.client.leased.key import KeySupport
+
+        return KeySupport(
+            self, self._for_holder, self._calls, self._compound, self._withdrawals
+        )
 
     def _kept(self: Any, ttl: int, lease: str) -> KeptLease:
         with late_imports:

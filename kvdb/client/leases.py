@@ -48,6 +48,8 @@ class KeptLease:
             renew or (lambda lease, seconds, _: client.renew_within(lease, seconds)),
             ttl,
             lease,
+            # It is no argument, because programs call this constructor too.
+            getattr(client, "_key_support", None),
         )
         self._is_in_block = False
 

@@ -8,6 +8,7 @@ import json
 import re
 import tomllib
 from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -25,6 +26,9 @@ MAX_VALID_DAYS: Final = 36500
 The longest validity of a certificate, in days.  No certificate outlasts its CA, so this
 value also means "as long as the CA", in a form that every release reads.
 """
+
+CLIENT_EXPIRY_NOTICE: Final = timedelta(days=60)
+"""How long before a client's certificate expires `kvdbctl` mentions it, at most."""
 
 RECORD_FORMAT: Final = 2
 """The format of the record's file.  kvdb 0.3.0 and 0.4.0 wrote format 1, unmarked."""

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from kvdb.common.manual import manual_page
 from kvdb.database import NoLeader, TimedOut, Unavailable
 from kvdb.node.storage.log_writer import LogWriter
-from kvdb.node.writes.write_gate import WriteGate
+from kvdb.node.storage.write_gate import WriteGate
 from kvdb.raft.log import AcknowledgedLost, CommittedConflict
 from kvdb.raft.messages import NO_NODE
 from kvdb.store.engine.base import EngineError

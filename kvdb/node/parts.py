@@ -29,7 +29,6 @@ from kvdb.node.elections.leadership import Leadership
 from kvdb.node.elections.priorities import Priorities
 from kvdb.node.health.clocks import Clocks
 from kvdb.node.health.cut_links import CutLinks
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.health_monitor import HealthMonitor
 from kvdb.node.health.no_leader_log import NoLeaderLog
 from kvdb.node.health.reports import Reports
@@ -57,6 +56,7 @@ from kvdb.node.status import StatusSources
 from kvdb.node.stops import Stops
 from kvdb.node.storage.applier import Applier
 from kvdb.node.storage.compaction import Compaction
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.garbage import Garbage
 from kvdb.node.storage.history_limit import HistoryLimit
 from kvdb.node.storage.history_space import HistorySpace

@@ -42,7 +42,6 @@ from kvdb.former_names import keep_former_names
 from kvdb.health import Ability, Health
 from kvdb.node.elections.election_timer import ElectionTimer
 from kvdb.node.explanations import log_fatal_error, timeout_error
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.outbox import Outbox
 from kvdb.node.overdue_reads import OverdueReads
 from kvdb.node.raft_logger import NodeRaftLogger
@@ -51,15 +50,16 @@ from kvdb.node.reads import Reads
 from kvdb.node.requests import Requests
 from kvdb.node.settings import NodeSettings
 from kvdb.node.storage.applier import Applier
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.log_and_store import LogAndStore
 from kvdb.node.storage.log_bound import LogBound
 from kvdb.node.storage.log_writer import LogWriter
+from kvdb.node.storage.write_gate import WriteGate
+from kvdb.node.write_admission import WriteAdmission
 from kvdb.node.writes.batching import Batching
 from kvdb.node.writes.forwarded_proposals import ForwardedProposals
 from kvdb.node.writes.proposals import Proposals
 from kvdb.node.writes.store_lag import StoreLag
-from kvdb.node.writes.write_admission import WriteAdmission
-from kvdb.node.writes.write_gate import WriteGate
 from kvdb.node.writes.write_kinds import is_release
 from kvdb.node.writes.write_window import WriteWindow
 from kvdb.raft.config import PeerNotFound, ProposalDropped
@@ -468,7 +468,7 @@ class Pump:
         if self.raft.running and node == self._last_leader:
             # Proposals forwarded on the old connection have arrived or are lost, so
             # they must not use up the window any longer.
-            self.proposals.open_window()
+            self.proposals.forget_in_flight()
             self._wake()
 
     def has_room(self, node: int) -> None:
@@ -476,7 +476,7 @@ class Pump:
         Resume forwarding queued proposals if `node` is the leader.  Called when the
         connection to `node` accepts data again after its send buffer was full.
         """
-        if node == self.raft.leader and self.proposals.queued_bytes:
+        if node == self.raft.leader and self.proposals.queues.queued_bytes:
             self._wake()
 
     def write_commit_index(self) -> None:
@@ -534,7 +534,7 @@ class Pump:
         self.writer.remember()
 
     def _notify_applied(self, entries: Sequence[Entry], commands: int) -> None:
-        if self.proposals.queued_bytes:
+        if self.proposals.queues.queued_bytes:
             self._wake()  # the window may have room for them now
         for applied in self._on_applied:
             applied(entries, commands)
@@ -545,7 +545,7 @@ class Pump:
         """
         if not self._advancing:  # otherwise the running call will see the output
             self._advance()
-        if self.proposals.queued_bytes or self.forwarded.size_bytes:
+        if self.proposals.queues.queued_bytes or self.forwarded.size_bytes:
             self._wake()  # the event may have lifted what held the proposals back
 
     def _propose_all(self) -> None:
@@ -558,7 +558,7 @@ class Pump:
             self.forwarded.keep(core.term)
         else:
             self.forwarded.clear()
-        waiting_bytes = self.forwarded.size_bytes + self.proposals.queued_bytes
+        waiting_bytes = self.forwarded.size_bytes + self.proposals.queues.queued_bytes
         if not waiting_bytes:
             return
         # The allowance runs out while the storage engine is behind with its flushes.
@@ -666,7 +666,7 @@ class Pump:
             self._last_leader = state.leader
             self.leader_changes += 1
         if state.leader == NO_NODE:
-            self.proposals.open_window()  # what was measured before is no backlog now
+            self.proposals.forget_in_flight()  # what was measured is no backlog now
         # The previous leader will not respond to the read requests that it still held.
         self.reads.ask_again(self.clock.seconds(), self._read_index, all_rounds=True)
         if not self.raft.leading:

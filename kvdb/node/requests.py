@@ -33,17 +33,11 @@ from kvdb.database import (
 )
 from kvdb.node.raft_state import RaftState
 from kvdb.node.reads import ReaderKind, Reads
+from kvdb.node.storage.write_gate import WriteGate
 from kvdb.node.timestamps import time_ms_of
-from kvdb.node.writes.proposals import (
-    CLIENT,
-    OWN,
-    RELEASE,
-    RENEWAL,
-    Priority,
-    Proposals,
-)
-from kvdb.node.writes.write_admission import WriteAdmission
-from kvdb.node.writes.write_gate import WriteGate
+from kvdb.node.write_admission import WriteAdmission
+from kvdb.node.writes.proposal import CLIENT, OWN, RELEASE, RENEWAL, Priority
+from kvdb.node.writes.proposals import Proposals
 from kvdb.node.writes.write_kinds import work_of
 from kvdb.node.writes.write_window import COMMAND_WORK
 from kvdb.raft.messages import EntryType

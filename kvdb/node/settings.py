@@ -13,6 +13,9 @@ from kvdb.node.watches import MAX_WATCHES, PROGRESS_SECONDS
 from kvdb.node.writes.proposals import MAX_QUEUED_BYTES
 from kvdb.wal.log import RECENT_BYTES, SEGMENT_BYTES
 
+FRESH_SECONDS: Final = 5.0
+"""The age in seconds after which another member's status report is no longer used."""
+
 MAX_UNCOMMITTED_BYTES: Final = 128 << 20
 """The most bytes of entries that a leader has accepted and not yet applied.  Further
 proposals stay queued."""

@@ -13,11 +13,11 @@ from kvdb.common.version import __version__
 from kvdb.database import MemberStatus, NodeStatus
 from kvdb.health import Condition, Health, from_bits
 from kvdb.node.explanations import NOT_ADDED
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.reports import Reports, own_role
 from kvdb.node.raft_state import RaftState
 from kvdb.node.settings import NodeSettings
-from kvdb.node.writes.write_gate import WriteGate
+from kvdb.node.storage.disk_health import DiskHealth
+from kvdb.node.storage.write_gate import WriteGate
 from kvdb.raft.messages import NO_NODE
 from kvdb.raft.status import Status
 from kvdb.store.commands import Member

@@ -18,7 +18,7 @@ from attrs import evolve
 from kvdb.backup.file_format import BackupReader
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.database import Unavailable
-from kvdb.node.health.disk_health import SPARE_SEGMENTS
+from kvdb.node.storage.disk_health import SPARE_SEGMENTS
 from kvdb.offline.restore import write_pairs
 from kvdb.simulation.checks.linearizability import Violation
 from kvdb.simulation.checks.restores import MAX_KEYS

@@ -16,7 +16,7 @@ from benchmarks import report
 from benchmarks.__main__ import parse
 from benchmarks.goals import goals
 from benchmarks.latency import Latency
-from benchmarks.process import LOOPBACK, PATIENCE_SECONDS, Failed, Process, until
+from benchmarks.process import LOOPBACK, PATIENCE_SECONDS, Failed, Process
 from benchmarks.rounds import Results
 from benchmarks.slow import links, syncs
 from benchmarks.slow.cells import Outcome
@@ -25,6 +25,7 @@ from benchmarks.slow.links import Link, Relay
 from benchmarks.slow.timing import LABELS
 from kvdb.etcd.messages import LeaseKeepAliveResponse
 from tests.benchmarks.command import benchmarks
+from tests.support.host import until
 
 needs_strace = pytest.mark.skipif(bool(syncs.absence()), reason=str(syncs.absence()))
 

@@ -10,8 +10,9 @@ from benchmarks.attempts import Writer
 from benchmarks.dialect import Kvdb
 from benchmarks.fill import fill
 from benchmarks.load import Values, key_name
-from benchmarks.process import Failed, free_ports
+from benchmarks.process import Failed
 from tests.benchmarks.recorder import recording
+from tests.support.host import free_ports
 
 FULL = b"HTTP/1.1 507 Insufficient Storage\r\nContent-Length: 2\r\n\r\n{}"
 

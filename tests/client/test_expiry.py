@@ -17,9 +17,9 @@ from kvdb.client import (
     txn,
 )
 from kvdb.client.aio import testing as aio_testing
-from kvdb.client.fallbacks import addition
 from kvdb.client.leased.tasks import sleep
 from kvdb.client.network.exchange import HTTPRequest
+from kvdb.client.operations import addition
 from kvdb.client.recipes.counter import UPGRADE_CHECK_SECONDS
 from kvdb.client.sync import testing as sync_testing
 from kvdb.client.testing import FakeCluster

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import re
 from pathlib import Path
 
+from tests.support.host import cpu_times
 from tests.support.processes import Process
 
 
@@ -25,6 +25,4 @@ def reactor_cpu(node: Process) -> float:
     """The CPU time of a node's main thread, in seconds."""
     assert node.process is not None, "it was never started"
     pid = node.process.pid
-    fields = Path(f"/proc/{pid}/task/{pid}/stat").read_text().rpartition(")")[2].split()
-    user, system = fields[11:13]
-    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+    return sum(cpu_times(pid, thread=pid))

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import re
-import resource
 import shutil
 import signal
 import subprocess
@@ -24,6 +23,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.support import ROOT
+from tests.support.host import children_cpu_seconds
 from tests.support.installation import (
     SCRIPT,
     built,
@@ -56,18 +56,12 @@ def home() -> Iterator[Path]:
         yield Path(name)
 
 
-def processor_seconds() -> float:
-    """The processor time of all processes that this one has started and awaited."""
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return used.ru_utime + used.ru_stime
-
-
 def test_from_the_wheel_to_the_first_response(tmp_path: Path, home: Path) -> None:
     release = built(partial(SCRIPT["build"], ROOT), tmp_path / "dist")
     [wheel] = release.glob("kvdb_raft-*.whl")
-    before = processor_seconds()
+    before = children_cpu_seconds()
     programs = environment_in(tmp_path)
-    empty = processor_seconds() - before
+    empty = children_cpu_seconds() - before
     install(programs, wheel)
     other = OTHER_USER if os.geteuid() == 0 else ()
     peer, port = free_ports(2)
@@ -99,7 +93,7 @@ def test_from_the_wheel_to_the_first_response(tmp_path: Path, home: Path) -> Non
     finally:
         node.kill()
         node.wait(PATIENCE)
-    assert processor_seconds() - before < MOST * empty
+    assert children_cpu_seconds() - before < MOST * empty
     text = (tmp_path / "log").read_text()
     assert "Server Shut Down" in text
     assert re.findall(r".*(?:warn|error|traceback).*", text, re.IGNORECASE) == []

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import json
-import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -20,6 +19,7 @@ from attrs import define, field
 
 from tests.judges.checks import wait
 from tests.judges.programs import flags, running
+from tests.support.host import cpu_times
 from tests.support.processes import ask, free_ports
 
 
@@ -109,12 +109,8 @@ class Cluster:
         self._call(min(self._running), "kv/deleterange", key=prefix, range_end=end)
 
     def processor_seconds(self) -> float:
-        """What the running members have used: fields 14 and 15 of proc_pid_stat(5)."""
-        ticks = 0
-        for process in self._running.values():
-            fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2]
-            ticks += sum(map(int, fields.split()[11:13]))
-        return ticks / os.sysconf("SC_CLK_TCK")
+        """What the running members have used."""
+        return sum(sum(cpu_times(one.pid)) for one in self._running.values())
 
     def _call(self, member: int, method: str, **fields: str) -> Any:
         """Repeat a call until it succeeds."""

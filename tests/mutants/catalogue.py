@@ -312,8 +312,8 @@ MUTANTS: Final = (
     ),
     Mutant(
         "floods: a write is proposed although it cannot finish in time",
-        "node/writes/proposals.py",
-        "return self.write_window.seconds_committing(now, first.queued_at)",
+        "node/writes/write_queues.py",
+        "return self._write_window.seconds_committing(now, first.queued_at)",
         "return 0.0",
         tests="tests/simulation/test_floods.py -k ends_when_it_ends",
     ),
@@ -747,7 +747,7 @@ MUTANTS: Final = (
         "node/storage/snapshots.py",
         "if self.store.engines.is_discarding:",
         "if False:",
-        tests="tests/node/writes/test_write_gate.py",
+        tests="tests/node/storage/test_write_gate.py",
     ),
     # Replication and commit.
     Mutant(
@@ -1497,15 +1497,15 @@ MUTANTS: Final = (
     Mutant(
         "a proposal that may still be applied is proposed again",
         "node/writes/proposals.py",
-        "            if _QUEUED < waiting.term < term:\n",
-        "            if _QUEUED < waiting.term <= term:\n",
+        "            if QUEUED < waiting.term < term:\n",
+        "            if QUEUED < waiting.term <= term:\n",
         seed=3,
     ),
     Mutant(
         "an unknown outcome is reported as a refusal",
         "node/writes/proposals.py",
-        "        if waiting.term != _QUEUED:\n            return OutcomeUnknown(\n",
-        "        if waiting.term == _UNKNOWN:\n            return OutcomeUnknown(\n",
+        "        if waiting.term != QUEUED:\n            return OutcomeUnknown(\n",
+        "        if waiting.term == UNKNOWN:\n            return OutcomeUnknown(\n",
         seed=42,
     ),
     Mutant(
@@ -1532,15 +1532,15 @@ MUTANTS: Final = (
     Mutant(
         "proposals lost with a connection stay in the window",
         "node/pump.py",
-        "            self.proposals.open_window()\n",
+        "            self.proposals.forget_in_flight()\n",
         "",
         tests="tests/node/test_cluster.py",
     ),
     Mutant(
         "the window of an earlier connection is released twice",
         "node/writes/proposals.py",
-        "        elif waiting.window == self._window:\n",
-        "        elif waiting.window:\n",
+        "        elif waiting.quota_epoch == self._quota_epoch:\n",
+        "        elif waiting.quota_epoch:\n",
         tests="tests/node/writes/test_proposals.py",
     ),
     Mutant(
@@ -1552,7 +1552,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "carried over proposals come after later ones",
-        "node/writes/proposals.py",
+        "node/writes/write_queues.py",
         "queue.move_to_end(sequence)",
         "pass",
         tests="tests/node/writes/test_proposals.py",
@@ -2451,17 +2451,17 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a full disk refuses deletions",
-        "node/writes/write_gate.py",
+        "node/storage/write_gate.py",
         "if adds_data(command):",
         "if full:",
-        tests="tests/node/writes/test_write_gate.py",
+        tests="tests/node/storage/test_write_gate.py",
     ),
     Mutant(
         "a stalled engine gets more entries",
         "node/pump.py",
         "kind is MessageType.APP and self.gate.is_stalled",
         "kind is MessageType.SNAP and self.gate.is_stalled",
-        tests="tests/node/writes/test_write_gate.py",
+        tests="tests/node/storage/test_write_gate.py",
     ),
     # Shortcuts.
     Mutant(

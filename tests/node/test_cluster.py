@@ -28,7 +28,7 @@ from kvdb.node.members import admission, member_upkeep, membership
 from kvdb.node.node import Node
 from kvdb.node.storage import applier
 from kvdb.node.timestamps import MAX_TIME_MS
-from kvdb.node.writes import batching, proposals
+from kvdb.node.writes import batching, proposal, proposals
 from kvdb.peer.handshake import Refusal, RefusalCode
 from kvdb.raft.confchange import encode_conf_change
 from kvdb.raft.messages import (
@@ -133,7 +133,7 @@ class WritesAndReads(SynchronousTestCase):
         writes = [leader.write(Put(b"k", bytes(4000))) for _ in range(500)]
         for write in writes:
             cluster.result(write)
-        entry = proposals.VALUE_DISCOUNT * proposals.GATHERED_ENTRY_BYTES
+        entry = proposal.VALUE_DISCOUNT * proposal.GATHERED_ENTRY_BYTES
         most = applier.APPLY_SLICE_BYTES + entry
         self.assertGreater(sum(sizes), 10 * most)
         self.assertLess(max(sizes), most)
@@ -1238,7 +1238,7 @@ class Membership(SynchronousTestCase):
     def test_a_learner_is_promoted_once_it_has_caught_up(self) -> None:
         self.patch(member_upkeep, "CAUGHT_UP_ENTRIES", 5)
         self.patch(pump, "MAX_APPEND_BYTES", 2000)
-        self.patch(proposals, "GATHERED_ENTRY_BYTES", 1)
+        self.patch(proposal, "GATHERED_ENTRY_BYTES", 1)
         self.patch(pump, "MAX_INFLIGHT_MESSAGES", 1)
         cluster = Cluster(1)
         leader = cluster.leader()

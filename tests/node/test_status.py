@@ -6,8 +6,8 @@ from attrs import evolve
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.database import MemberStatus
-from kvdb.node.health.reports import FRESH_SECONDS
 from kvdb.node.node import Node
+from kvdb.node.settings import FRESH_SECONDS
 from tests.node.cluster import Cluster
 
 

@@ -110,7 +110,7 @@ def test_the_client_decides_without_words(monkeypatch):
     with pytest.raises(ValueError, match="other words"):
         cluster.run(client.counter("/text").add())
     for member in (2, 3):
-        cluster.stop(member)
+        cluster.members[member].stop()
     with pytest.raises(ClientError) as refused:
         cluster.run(cluster.client(timeout=1).get("/text"))
     assert refused.value.reason == "no-leader"
@@ -139,11 +139,10 @@ def real_warnings(served):
     yield from Security._protection_warnings(exposed)
     overdue = MagicMock(notice="", unprotected_seconds=lambda: 9999)
     overdue.settings.backup_interval = 1
-    yield from BackupProgress._other_warnings(overdue)
+    yield next(BackupProgress._other_warnings(overdue))
     yield WarningName.CLOCK_SKEW.of(clocks._warning(2, 60))
     object.__setattr__(served.node.settings, "sync_interval", 0.01)
     served.node.store.replacements[2] = MagicMock(time_ms=0, successor=3)
-    served.node.more_warnings = tuple
     yield from served.node.status().warnings
 
 

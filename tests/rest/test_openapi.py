@@ -96,7 +96,7 @@ def test_conditions_are_described_where_they_are_supported(row):
 )
 def test_the_status_has_the_described_fields(name, kind):
     # The server adds the pools, since the node knows only some of them.
-    added = {"pools", "fingerprint"} if kind is NodeStatus else set()
+    added = {"pools", "fingerprint", "warning_names"} if kind is NodeStatus else set()
     assert set(SCHEMAS[name]["properties"]) == set(fields_dict(kind)) | added
 
 

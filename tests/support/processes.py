@@ -15,25 +15,21 @@ import functools
 import json
 import os
 import signal
-import socket
 import ssl
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from attrs import define, field
 
-from kvdb.embed.ports import reserve_port
 from tests.support.forks import Fork, start_twistd
+from tests.support.host import PATIENCE, free_ports, until
 
 TWISTD = str(Path(sys.executable).parent / "twistd")
-PATIENCE = 120.0
-"""Default timeout of a condition, in seconds: none takes so long on a busy machine."""
 
 
 @define
@@ -66,32 +62,6 @@ def ask(
             return Answer(answer.status, answer.read(), dict(answer.headers))
     except urllib.error.HTTPError as error:
         return Answer(error.code, error.read(), dict(error.headers))
-
-
-def until(condition: Callable[[], Any], what: str, seconds: float = PATIENCE) -> Any:
-    """Wait until `condition` returns a true value, and return it."""
-    deadline = time.monotonic() + seconds
-    while True:
-        value = condition()
-        if value:
-            return value
-        if time.monotonic() > deadline:
-            raise AssertionError(f"{what}: not within {seconds:g} s")
-        time.sleep(0.02)
-
-
-_HELD: list[socket.socket] = []
-"""Sockets that are bound but do not listen, to reserve their ports."""
-
-
-def free_ports(count: int) -> list[int]:
-    """
-    Reserve ports for the processes of this test: until this process ends, the system
-    assigns them to no other socket or connection.
-    """
-    sockets = [reserve_port("127.0.0.1") for _ in range(count)]
-    _HELD.extend(sockets)
-    return [one.getsockname()[1] for one in sockets]
 
 
 @functools.cache

@@ -24,6 +24,7 @@ from kvdb.testing.cluster import LOOPBACK
 from kvdb.testing.janitor import Janitor
 from kvdb.testing.member import MEMBER_WAIT_SECONDS
 from tests.chaos.network import run
+from tests.support.host import cpu_times
 
 MEMBER_IDS: Final = (1, 2, 3)
 
@@ -43,9 +44,7 @@ class Member:
 
     def cpu_seconds(self) -> float:
         """The CPU time that the member's process has used."""
-        text = Path(f"/proc/{self.process.pid}/stat").read_text()
-        user, system = text.rpartition(")")[2].split()[11:13]
-        return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+        return sum(cpu_times(self.process.pid))
 
     def open_files(self) -> int:
         """The number of the process's file descriptors."""

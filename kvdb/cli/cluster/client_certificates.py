@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 from ssl import PEM_cert_to_DER_cert
 from typing import Any, Final
@@ -20,10 +20,7 @@ from kvdb.client.network.trust import CERTIFICATE, read_pem
 from kvdb.common.escaping import shell_word
 from kvdb.common.saved_text import plain_pem
 from kvdb.deploy.errors import DeployError
-from kvdb.deploy.record import administrator_path
-
-CLIENT_EXPIRY_NOTICE: Final = timedelta(days=60)
-"""How long before a client's certificate expires `kvdbctl` mentions it, at most."""
+from kvdb.deploy.record import CLIENT_EXPIRY_NOTICE, administrator_path
 
 _VALIDITY: Final = re.compile(
     rb"\x30[\x1e\x20\x22]" + 2 * rb"(?:\x17\x0d|\x18\x0f)(\d{12}|\d{14})Z"

@@ -9,7 +9,7 @@ import click
 from kvdb.cli.runtime.options import Command, Count, key_argument
 from kvdb.cli.runtime.session import Job, Session, ShortJob
 from kvdb.client.errors import Forbidden, NotFound, Refused, Unauthorized
-from kvdb.client.fallbacks import addition
+from kvdb.client.operations import addition
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.integers import MAX_MAGNITUDE, integer_in
 

@@ -12,7 +12,6 @@ from typing import Final
 import click
 from cryptography import x509
 
-from kvdb.cli.cluster.client_certificates import CLIENT_EXPIRY_NOTICE
 from kvdb.cli.machines.init import VALID_DAYS
 from kvdb.cli.runtime.console import DONE, FAILED, table
 from kvdb.cli.runtime.next_steps import print_steps
@@ -41,7 +40,12 @@ from kvdb.deploy.instructions import (
     uses_apply,
 )
 from kvdb.deploy.probe import NoAnswer, Probe
-from kvdb.deploy.record import MAX_VALID_DAYS, Machine, administrator_path
+from kvdb.deploy.record import (
+    CLIENT_EXPIRY_NOTICE,
+    MAX_VALID_DAYS,
+    Machine,
+    administrator_path,
+)
 from kvdb.deploy.rotation import Step
 from kvdb.deploy.templates import CA_FILE, CLIENT_PAIR, MEMBER_PAIR, MEMBER_UNIT
 

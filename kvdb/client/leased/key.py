@@ -19,7 +19,7 @@ import enum
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, NamedTuple, Protocol
 
 from twisted.internet.defer import CancelledError
 
@@ -38,6 +38,7 @@ from kvdb.client.model import TxnResult
 from kvdb.client.network.back_off import Urgency
 from kvdb.client.network.calls import Calls
 from kvdb.client.operations.compound import Compound, Creation, Done, ListKeys
+from kvdb.client.operations.renewal import renew_with
 from kvdb.client.txn import Compare, Delete, Operation
 
 FIRST_ATTEMPTS: Final = 3
@@ -108,21 +109,18 @@ class LeaseClient(Protocol):
         """End a lease, which deletes the keys that are attached to it."""
 
 
-class KeyClient(LeaseClient, GuardClient, Protocol):
-    """What a lease with keys needs of `Client`."""
+class KeySupport(NamedTuple):
+    """
+    What a `Client` gives to a lease that has keys.
 
-    @property
-    def _compound(self) -> Compound: ...
+    @ivar for_holder: returns a view of `client` whose calls the back-off never delays.
+    """
 
-    @property
-    def _withdrawals(self) -> Withdrawals: ...
-
-    @property
-    def _calls(self) -> Calls: ...
-
-    def _for_holder(self) -> GuardClient: ...
-
-    async def _renew(self, calls: Calls, lease: str) -> int: ...
+    client: GuardClient
+    for_holder: Callable[[], GuardClient]
+    calls: Calls
+    compound: Compound
+    withdrawals: Withdrawals
 
 
 class LeasedKey:
@@ -132,6 +130,7 @@ class LeasedKey:
     @ivar renewer: has the lease's id, and knows whether the lease is lost.
     @ivar tasks: the tasks of the client, which end when it closes.
     @param lease: the id of an existing lease, which `end` leaves alive; or empty.
+    @param support: None with a program's own `client`, whose leases have no keys here.
     """
 
     def __init__(
@@ -142,11 +141,13 @@ class LeasedKey:
         renew: Renew,
         ttl: int,
         lease: str = "",
+        support: KeySupport | None = None,
     ) -> None:
         self.state = State.NEW
         self.renewer = Renewer(reactor, renew, lease, ttl, self._lose)
         self.tasks = tasks
-        self._client = cast(KeyClient, client)  # only `write` needs more of it
+        self._client = client
+        self._given_support = support
         self._reactor = reactor
         self._renew = renew
         self._is_own = not lease
@@ -161,7 +162,13 @@ class LeasedKey:
         old = self.renewer
         lease = "" if self._is_own else old.id
         new = LeasedKey(
-            self._client, self._reactor, self.tasks, self._renew, old.ttl, lease
+            self._client,
+            self._reactor,
+            self.tasks,
+            self._renew,
+            old.ttl,
+            lease,
+            self._given_support,
         )
         new.renewer.waiting, old.waiting = old.waiting, {}
         return new
@@ -170,6 +177,11 @@ class LeasedKey:
     def is_confirmed(self) -> bool:
         """Whether the cluster has said that it has the lease."""
         return bool(self.renewer.id) and self._creation is None
+
+    @property
+    def _support(self) -> KeySupport:
+        assert self._given_support is not None, "only a Client's lease can have keys"
+        return self._given_support
 
     def _enter(self, state: State) -> None:
         # A program may leave the block of a lock's lease while the lock still waits.
@@ -206,7 +218,7 @@ class LeasedKey:
                 self._forget_creation()
             if self.state is State.NEW:
                 await self.keep()
-            return await self._client.txn(compares, then(self.renewer.id))
+            return await self._support.client.txn(compares, then(self.renewer.id))
 
         if not (self._is_own and self.state is State.NEW):
             return Done(await in_steps())
@@ -240,7 +252,7 @@ class LeasedKey:
     @property
     def compound(self) -> Compound:
         """Sends the client's transactions that also list keys."""
-        return self._client._compound
+        return self._support.compound
 
     def _forget_creation(self) -> None:
         """Note that the last request has left no lease."""
@@ -284,10 +296,9 @@ class LeasedKey:
             self._start_renewals(sent)
 
     def _start_renewals(self, sent: float) -> None:
-        calls = getattr(self._client, "_calls", None)
-        if isinstance(calls, Calls):
-            self.renewer.start(sent, calls.back_off.recovers_until)
-        else:  # a program may give `KeptLease` a client of its own
+        if self._given_support is not None:
+            self.renewer.start(sent, self._support.calls.back_off.recovers_until)
+        else:
             self.renewer.start(sent)
 
     # Keeping.
@@ -295,7 +306,7 @@ class LeasedKey:
     async def pause(self, seconds: float) -> None:
         """Wait `seconds` before a poll, and longer while the client backs off."""
         await sleep(self._reactor, seconds)
-        await self._client._calls.wait_for_turn()
+        await self._support.calls.wait_for_turn()
 
     def guard(
         self, key: bytes, create_revision: int, *, is_holder: bool = True
@@ -313,7 +324,7 @@ class LeasedKey:
             guard.start()
 
     def _new_guard(self, key: bytes, created: int, *, is_holder: bool) -> KeyGuard:
-        client = self._client._for_holder() if is_holder else self._client
+        client = self._support.for_holder() if is_holder else self._support.client
         pause = partial(sleep, self._reactor) if is_holder else self.pause
         return KeyGuard(client, self._reactor, self.renewer, key, created, pause)
 
@@ -346,7 +357,7 @@ class LeasedKey:
 
         @raise NotFound: the lease has ended.
         """
-        calls, ttl = self._client._calls, self.renewer.ttl
+        calls, ttl = self._support.calls, self.renewer.ttl
         period = ttl / RENEWALS
         patience = min(period, calls.attempt_timeout)
         calls = calls.within(max(ttl, calls.timeout), patience, Urgency.RESUMING)
@@ -357,7 +368,7 @@ class LeasedKey:
         while True:
             sent: float = self._reactor.seconds()
             try:
-                await self._client._renew(calls, self.renewer.id)
+                await renew_with(calls, self.renewer.id)
             except (Unavailable, OutcomeUnknown):
                 await sleep(
                     self._reactor, max(sent + period - self._reactor.seconds(), 0)
@@ -432,7 +443,7 @@ class LeasedKey:
         if (creation := self._creation) is not None:
             if not creation.attempts.had_no_effect:
                 # A cluster that has not responded is not waited for a second time.
-                withdrawing = self._client._withdrawals.add(creation)
+                withdrawing = self._support.withdrawals.add(creation)
                 await self.tasks.clean_up(withdrawing, CancelledError)
         elif self._is_own and self.renewer.id and self.renewer.may_exist:
             await self.tasks.clean_up(self._end_lease(), kind)

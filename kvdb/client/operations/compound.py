@@ -13,7 +13,6 @@ from typing import Any, Literal, NamedTuple
 
 from kvdb.client import arguments, model
 from kvdb.client.errors import ClientError
-from kvdb.client.fallbacks.addition import REFUSAL_STATUSES
 from kvdb.client.fallbacks.children import (
     MAX_LISTED_KEYS,
     ChildrenSupport,
@@ -22,6 +21,7 @@ from kvdb.client.fallbacks.children import (
 from kvdb.client.fallbacks.compound import SingleSteps, Steps, TxnClient
 from kvdb.client.network.calls import Attempts, Calls, ReadAttempts
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
+from kvdb.client.operations.addition import REFUSAL_STATUSES
 from kvdb.client.txn import Compare, Operation, Put, body_of, document_of
 from kvdb.common.json_fields import text_field
 from kvdb.common.names.released_words import LACKS_CHILDREN

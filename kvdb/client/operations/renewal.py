@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvdb.client import lazy_model as model
+from kvdb.client.network.calls import Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
 
 
@@ -22,3 +23,8 @@ def ttl_in(response: HTTPResponse) -> int:
     """Return the time to live, in seconds, in the response to a renewal."""
     value = model.json_of(response.body, "a lease", response.endpoint)
     return model.lease_of(value, response.endpoint).ttl
+
+
+async def renew_with(calls: Calls, lease: str) -> int:
+    """Renew `lease`, and return its time to live in seconds."""
+    return ttl_in(await calls.call(renewal_request(lease)))

@@ -15,11 +15,11 @@ from kvdb.client.errors import (
     Forbidden,
     Unauthorized,
 )
-from kvdb.client.fallbacks.addition import AdditionSupport
 from kvdb.client.leased.tasks import Flag, Tasks
 from kvdb.client.leases import KeptLease
 from kvdb.client.logs import logger
 from kvdb.client.network.calls import Calls
+from kvdb.client.operations.addition import AdditionSupport
 from kvdb.client.operations.compound import Compound
 from kvdb.client.recipes.recipe_client import RecipeClient
 

@@ -38,13 +38,12 @@ from kvdb.client.errors import (
     OutcomeUnknown,
     Unauthorized,
 )
-from kvdb.client.fallbacks import addition
 from kvdb.client.leased.tasks import Flag, sleep
 from kvdb.client.model import KeyValue, Omitted, Value, json_of, txn_of
 from kvdb.client.network.addresses import Key
 from kvdb.client.network.calls import LOOK_FIRST, Calls, ReadAttempts
 from kvdb.client.network.exchange import HTTPRequest
-from kvdb.client.operations import retries
+from kvdb.client.operations import addition, retries
 from kvdb.client.recipes.context import Context
 from kvdb.client.txn import Encoded, Get
 from kvdb.common.api_limits import MAX_TTL

@@ -52,7 +52,6 @@ from kvdb.client.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from kvdb.client.fallbacks.addition import REFUSAL_STATUSES
 from kvdb.client.leased.following import follow
 from kvdb.client.leased.tasks import Flag, Overdue, Task, is_discarded, sleep
 from kvdb.client.leases import KeptLease, leased_key
@@ -61,6 +60,7 @@ from kvdb.client.model import KeyValue, Value, count_of, json_of
 from kvdb.client.network.addresses import Key, query
 from kvdb.client.network.exchange import HTTPRequest
 from kvdb.client.operations import retries
+from kvdb.client.operations.addition import REFUSAL_STATUSES
 from kvdb.client.operations.compound import ListKeys
 from kvdb.client.recipes.context import PERMANENT_ERRORS, Context
 from kvdb.client.txn import Compare, Delete, Get, Operation, Put

@@ -40,10 +40,10 @@ from twisted.python.failure import Failure
 from kvdb.database import MembershipRefused, NoLeader, Unavailable, UnknownMember
 from kvdb.health import Fitness, Health, fitness_of
 from kvdb.node.elections.priorities import Priorities
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.reports import Reports
 from kvdb.node.raft_state import RaftControl, RaftObserver
 from kvdb.node.settings import NodeSettings
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.raft.messages import NO_NODE
 from kvdb.store.membership.member_rules import voters_of
 from kvdb.store.store import Store

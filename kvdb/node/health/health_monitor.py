@@ -23,13 +23,13 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger, LogLevel
 
 from kvdb.health import Ability, Condition, Health
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.lag import BEHIND_PATIENCE, Lag
 from kvdb.node.raft_state import RaftControl, RaftObserver
 from kvdb.node.settings import NodeSettings
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.log_and_store import LogAndStore
 from kvdb.node.storage.log_writer import LogWriter
-from kvdb.node.writes.write_gate import WriteGate
+from kvdb.node.storage.write_gate import WriteGate
 from kvdb.raft.messages import NO_NODE
 from kvdb.store.membership.founding import FIRST_REVISION
 from kvdb.store.store import Store

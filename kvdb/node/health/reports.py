@@ -25,10 +25,10 @@ from twisted.logger import Logger
 
 from kvdb.common.version import __version__
 from kvdb.health import Ability, Fitness, Health, fitness_of, from_bits, to_bits
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.peer_leads import PeerLeads
 from kvdb.node.raft_state import RaftState
-from kvdb.node.settings import NodeSettings
+from kvdb.node.settings import FRESH_SECONDS, NodeSettings
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.log_writer import LogWriter
 from kvdb.peer.report import MemberReport
 from kvdb.raft.messages import Role
@@ -39,9 +39,6 @@ from kvdb.store.store import Store
 from kvdb.wal.log import WriteAheadLog
 
 log = Logger(namespace="kvdb.node")
-
-FRESH_SECONDS: Final = 5.0
-"""The age in seconds after which another member's status report is no longer used."""
 
 REPORTED_WINDOWS: Final = 8
 """How many of its newest hashes of applied entries a member includes in the status

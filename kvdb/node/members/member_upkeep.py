@@ -26,14 +26,14 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from kvdb.database import MembershipRefused, NotCaughtUp
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.reports import Reports
 from kvdb.node.members.admission import Admission
 from kvdb.node.members.membership import Membership
 from kvdb.node.raft_state import RaftObserver, RaftState
 from kvdb.node.settings import NodeSettings
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.log_writer import LogWriter
-from kvdb.node.writes.write_gate import WriteGate
+from kvdb.node.storage.write_gate import WriteGate
 from kvdb.raft.messages import NO_NODE, ConfChangeType
 from kvdb.store.commands import Command, Outcome, RegisterInstance, SetMember
 from kvdb.store.membership.member_ids import KEEP_IDS, ROTATE_IDS, ROTATION_FORMAT

@@ -20,14 +20,14 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from kvdb.former_names import keep_former_names
-from kvdb.node.health.disk_health import TREND_TICKS, DiskHealth
 from kvdb.node.raft_state import RaftObserver
+from kvdb.node.storage.disk_health import TREND_TICKS, DiskHealth
 from kvdb.node.storage.garbage import Garbage
 from kvdb.node.storage.history_limit import HistoryLimit
 from kvdb.node.storage.history_space import HistorySpace
 from kvdb.node.storage.log_compaction import LogCompaction
 from kvdb.node.storage.sweeper import Sweeper
-from kvdb.node.writes.write_gate import WriteGate
+from kvdb.node.storage.write_gate import WriteGate
 from kvdb.raft.messages import Entry
 from kvdb.store.engine.base import EngineDamaged, EngineUnreadable
 from kvdb.store.store import Store

@@ -18,9 +18,9 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.raft_state import RaftState
 from kvdb.node.settings import NO_HISTORY, NodeSettings
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.history_age import HistoryAge
 from kvdb.node.storage.history_space import HistorySpace
 from kvdb.node.storage.log_writer import LogWriter

@@ -33,12 +33,11 @@ from attrs import define, field
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from kvdb.node.health.disk_health import DiskHealth
-from kvdb.node.health.reports import FRESH_SECONDS
 from kvdb.node.raft_state import RaftState
-from kvdb.node.settings import NodeSettings
+from kvdb.node.settings import FRESH_SECONDS, NodeSettings
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.garbage import INHERITED_GARBAGE_BYTES
-from kvdb.node.writes.write_gate import WriteGate
+from kvdb.node.storage.write_gate import WriteGate
 from kvdb.peer.report import HistoryReport, MemberReport
 from kvdb.store.engine.base import Engine
 from kvdb.store.history import MARK_BYTES

@@ -20,8 +20,8 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.settings import NodeSettings
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.log_and_store import LogAndStore
 from kvdb.raft.log import RaftLog
 

@@ -21,9 +21,9 @@ from typing import Final
 from attrs import define, field
 from twisted.logger import Logger
 
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.raft_state import RaftState
 from kvdb.node.settings import NodeSettings
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.log_bound import LogBound
 from kvdb.raft.log import entries_size
 from kvdb.raft.messages import Entry

@@ -24,8 +24,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.raft_state import RaftControl, RaftObserver
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.writes.proposals import Proposals
 from kvdb.peer.snapshots import SnapshotDeclined, SnapshotRefused
 from kvdb.raft.messages import Message, Snapshot

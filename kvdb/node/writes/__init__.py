@@ -1,4 +1,4 @@
 """
-Writes on their way through the log, from their admission until they are applied.  Begin
+Writes on their way through the log, from their queues until they are applied.  Begin
 with `proposals`.
 """

@@ -10,7 +10,7 @@ Rules:
   be applied after its proposer has given up;
 * none is held longer than its proposer waits;
 * beyond a bound in bytes per proposer they are lost, as messages may be; a member that
-  keeps to its window (`kvdb.node.writes.proposals.MAX_PASSED_BYTES`) never reaches it;
+  keeps to its quota (`kvdb.node.writes.proposals.MAX_PASSED_BYTES`) never reaches it;
 * a proposal that this release cannot decode is dropped: in the log it would stop every
   member; so is one with more than a command may store (`kvdb.store.limits`).
 """

@@ -22,8 +22,8 @@ from typing import Final
 
 from attrs import define, evolve, field, frozen
 
-from kvdb.node.health.disk_health import HUNG_PATIENCE
 from kvdb.node.node import Node
+from kvdb.node.storage.disk_health import HUNG_PATIENCE
 from kvdb.raft.confchange import as_v2, decode_conf_change
 from kvdb.raft.log import CommittedConflict
 from kvdb.raft.messages import NO_LIMIT, ConfChangeType, EntryType, Role

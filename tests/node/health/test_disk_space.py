@@ -6,7 +6,7 @@ from twisted.logger import ILogObserver, LogEvent, formatEvent, globalLogPublish
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import provider
 
-from kvdb.node.health.disk_health import SPACE_POLL_SECONDS
+from kvdb.node.storage.disk_health import SPACE_POLL_SECONDS
 from tests.node.cluster import Cluster
 
 

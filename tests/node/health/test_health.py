@@ -12,9 +12,9 @@ from twisted.internet.defer import maybeDeferred
 from kvdb.access.guard import Guard
 from kvdb.database import NoSpace, Unavailable
 from kvdb.health import EFFECTS, Ability, Condition, Unhealthy, from_bits, to_bits
-from kvdb.node.health.disk_health import DiskHealth
 from kvdb.node.health.peer_leads import PeerLeads
 from kvdb.node.node import Node
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.peer.handshake import Refusal, RefusalCode
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.engine.base import FULL_BACKLOG

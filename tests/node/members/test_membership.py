@@ -364,7 +364,7 @@ class ConcurrentChanges(SynchronousTestCase):
             [c.member_id for c in changes_in_log(node) if c.member_id == others[0]], []
         )
         self.assertEqual(len(proposals), 0)
-        self.assertEqual(proposals.queued_bytes, 0)
+        self.assertEqual(proposals.queues.queued_bytes, 0)
         cluster.put(node, b"k", b"v")
 
     def test_a_learner_that_fell_behind_is_not_promoted(self) -> None:

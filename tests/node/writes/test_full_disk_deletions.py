@@ -5,7 +5,7 @@ import pytest
 from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key
 from kvdb.common.lanes import Turns
 from kvdb.database import NoSpaceForHistory
-from kvdb.node.writes import write_gate
+from kvdb.node.storage import write_gate
 from kvdb.queries import deletion
 from kvdb.store import transactor
 from kvdb.store.commands import EndLease, GrantLease, OutcomeStatus

@@ -10,7 +10,9 @@ from twisted.internet.task import Clock
 from kvdb.common.key_range import one_key, with_prefix
 from kvdb.database import OutcomeUnknown, Unavailable
 from kvdb.node.writes import proposals as module
-from kvdb.node.writes.proposals import CLIENT, OWN, RENEWAL, Proposals
+from kvdb.node.writes import write_queues
+from kvdb.node.writes.proposal import CLIENT, OWN, RENEWAL
+from kvdb.node.writes.proposals import Proposals
 from kvdb.node.writes.write_kinds import is_release
 from kvdb.node.writes.write_window import (
     COMMAND_WORK,
@@ -241,7 +243,7 @@ def test_a_write_that_was_in_flight_is_applied_although_its_caller_has_left():
 
 
 def test_renewals_go_first_and_clients_get_a_share_of_each_batch(monkeypatch):
-    monkeypatch.setattr(module, "MAX_BATCH_BYTES", 8)
+    monkeypatch.setattr(write_queues, "MAX_BATCH_BYTES", 8)
     member = Member()
     put = member.write()
     expiry = member.write(priority=OWN)
@@ -257,7 +259,7 @@ def submit(proposals, data, priority):
 
 
 def test_a_short_expiry_does_not_overtake_a_long_renewal(monkeypatch):
-    monkeypatch.setattr(module, "MAX_BATCH_BYTES", 8)
+    monkeypatch.setattr(write_queues, "MAX_BATCH_BYTES", 8)
     member = Member()
     submit(member.proposals, b"n0001", RENEWAL)
     submit(member.proposals, b"n0002", RENEWAL)

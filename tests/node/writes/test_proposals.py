@@ -12,7 +12,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.database import OutcomeUnknown, Unavailable
 from kvdb.node.writes import proposals
-from kvdb.node.writes.proposals import GATHERED_ENTRY_BYTES, MAX_BATCH_BYTES, Proposals
+from kvdb.node.writes.proposal import GATHERED_ENTRY_BYTES
+from kvdb.node.writes.proposals import Proposals
+from kvdb.node.writes.write_queues import MAX_BATCH_BYTES
 from kvdb.raft.config import ProposalDropped
 from kvdb.raft.messages import Entry, EntryType
 from kvdb.store.codecs.command_codec import split_commands
@@ -227,11 +229,11 @@ class ProposalsTests(Case):
             name: value
             for name in fields_dict(Proposals)
             if isinstance(value := getattr(self.proposals, name), Sized)
-            and name not in ("failed", "_queues")
+            and name != "failed"
             and len(value)
         }
-        self.assertEqual((kept, self.proposals.queued_bytes), ({}, 0))
-        self.assertFalse(any(self.proposals._queues))
+        self.assertEqual((kept, self.proposals.queues.queued_bytes), ({}, 0))
+        self.assertFalse(any(self.proposals.queues._queues))
         self.submit(b"a", now=1010.0)
         self.proposals.offer(self.batches.append, 3)
         self.assertEqual(self.proposed(), [[[b"a"]]])
@@ -245,7 +247,7 @@ class ProposalsTests(Case):
                     looked_at.append(number)
                     yield number, item
 
-        self.proposals._queue = Table()
+        self.proposals._pending = Table()
         for _ in range(100):
             self.submit(b"x").addErrback(lambda _: None)
         self.proposals.expire(10.0, Unavailable("late"))
@@ -262,7 +264,9 @@ class ProposalsTests(Case):
         self.proposals.offer(self.batches.append, 4)
         self.assertEqual(self.proposed()[2:], [[[b"a", b"b", b"d"]]])
         self.proposals.offer(self.batches.append, 4)
-        self.assertEqual((len(self.batches), self.proposals.queued_bytes), (3, 0))
+        self.assertEqual(
+            (len(self.batches), self.proposals.queues.queued_bytes), (3, 0)
+        )
 
     def test_a_full_queue_refuses_immediately(self) -> None:
         self.patch(proposals, "MAX_WAITING", 2)
@@ -299,7 +303,7 @@ class WindowTests(Case):
         waiting = [self.submit(data) for data in (b"aa", b"bb", b"cc", b"dd")]
         self.assertEqual(self.pass_on(), [b"aa", b"bb"])
         self.assertEqual(self.pass_on(), [])
-        counts = (self.proposals.passed_bytes, self.proposals.queued_bytes)
+        counts = (self.proposals.passed_bytes, self.proposals.queues.queued_bytes)
         self.assertEqual(counts, (4, 4))
         return waiting
 
@@ -313,7 +317,7 @@ class WindowTests(Case):
         self.proposals.settle(5, 4, DONE)
         for one in waiting:
             self.successResultOf(one)
-        counts = (self.proposals.passed_bytes, self.proposals.queued_bytes)
+        counts = (self.proposals.passed_bytes, self.proposals.queues.queued_bytes)
         self.assertEqual(counts, (0, 0))
 
     def test_queued_proposals_can_be_refused(self) -> None:
@@ -339,7 +343,7 @@ class WindowTests(Case):
 
     def test_the_window_does_not_leak(self) -> None:
         losses: list[tuple[str, int, Callable[[Proposals], None]]] = [
-            ("another connection", 3, lambda p: p.open_window()),
+            ("another connection", 3, lambda p: p.forget_in_flight()),
             ("another leader", 4, lambda p: None),
             ("a snapshot", 3, lambda p: p.forget_outcomes()),
             ("time", 3, lambda p: p.expire(10.0, Unavailable("late"))),
@@ -365,7 +369,7 @@ class WindowTests(Case):
         self.fill()
         self.assertEqual(self.pass_on(4), [b"cc", b"dd"])
         self.proposals.applied_term(4)
-        self.assertEqual(self.proposals.queued_bytes, 4)
+        self.assertEqual(self.proposals.queues.queued_bytes, 4)
         self.assertEqual(self.pass_on(4), [])
         self.proposals.settle(5, 3, DONE)
         self.assertEqual(self.pass_on(4), [b"aa"])
@@ -374,7 +378,7 @@ class WindowTests(Case):
         for _ in range(9):
             self.submit(b"aaaa")
         self.proposals.offer(self.batches.append, 3)
-        self.assertEqual(self.proposals.queued_bytes, 0)
+        self.assertEqual(self.proposals.queues.queued_bytes, 0)
         self.assertEqual(self.proposals.passed_bytes, 0)
 
     def test_unsent_proposals_do_not_count_in_the_window(self) -> None:
@@ -397,10 +401,10 @@ class WindowTests(Case):
             lambda: made.pop(0),
         )
         self.proposals.offer(self.refuse, 3)
-        self.assertEqual(self.proposals.queued_bytes, len(b"second"))
+        self.assertEqual(self.proposals.queues.queued_bytes, len(b"second"))
         self.proposals.offer(self.batches.append, 3)
         self.assertEqual(self.proposed(), [[[b"the third"]]])
-        self.assertEqual(self.proposals.queued_bytes, 0)
+        self.assertEqual(self.proposals.queues.queued_bytes, 0)
         self.settle_all()
         self.assertEqual(self.successResultOf(done), DONE)
 
@@ -417,4 +421,6 @@ class WindowTests(Case):
         self.proposals.offer(self.batches.append, 3)
         self.assertEqual(self.proposed(), [[[b"a", b"b"]]])
         self.failureResultOf(done, Unavailable)
-        self.assertEqual((len(self.proposals), self.proposals.queued_bytes), (2, 0))
+        self.assertEqual(
+            (len(self.proposals), self.proposals.queues.queued_bytes), (2, 0)
+        )

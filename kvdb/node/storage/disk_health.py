@@ -9,8 +9,8 @@ Each of the two may have a disk of its own.  As free space shrinks::
     unflushed data + spare                         no `room`: the log takes no data
     unflushed data                                 no `has_reserve`: nor deletions
 
-Rules: this module decides nothing; `kvdb.node.writes.write_gate` refuses proposals, the
-log writer refuses entries, and `kvdb.node.health.health_monitor` turns the findings
+Rules: this module decides nothing; `kvdb.node.storage.write_gate` refuses proposals,
+the log writer refuses entries, and `kvdb.node.health.health_monitor` turns the findings
 into conditions.  Findings are logged when they begin and when they end.
 """
 

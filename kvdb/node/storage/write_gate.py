@@ -29,7 +29,7 @@ from attrs import define, evolve, field
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.database import NoSpace, NoSpaceForHistory
-from kvdb.node.health.disk_health import DiskHealth
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.log_bound import LogBound
 from kvdb.raft.messages import Entry
 from kvdb.store.commands import Command, Delete, EndLease, adds_data

@@ -3,7 +3,7 @@ Decides whether a write or a membership change may enter the queue of proposals.
 
 Every check happens before the proposal is queued, so a refused client can be sure that
 nothing was changed.  The policy for nearly full disks is in
-`kvdb.node.writes.write_gate`, and the bounds of the queue are in
+`kvdb.node.storage.write_gate`, and the bounds of the queue are in
 `kvdb.node.writes.proposals`.
 """
 
@@ -14,10 +14,11 @@ from collections.abc import Callable
 from attrs import frozen
 
 from kvdb.database import NoSpace, Stopping
-from kvdb.node.health.disk_health import DiskHealth
+from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.log_writer import LogWriter
-from kvdb.node.writes.proposals import OWN, Priority, Proposals
-from kvdb.node.writes.write_gate import WriteGate
+from kvdb.node.storage.write_gate import WriteGate
+from kvdb.node.writes.proposal import OWN, Priority
+from kvdb.node.writes.proposals import Proposals
 from kvdb.store.commands import Command
 from kvdb.store.store import Store
 from kvdb.store.store_state import STORE_FORMAT
