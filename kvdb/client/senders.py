@@ -23,7 +23,9 @@ from kvdb.common.names.released_words import (
     etcd_name_in,
 )
 
-_MISSING: Final = frozenset(name for name in ErrorName if 404 in name.statuses)
+_MISSING: Final = frozenset(name for name in ErrorName if 404 in name.statuses) - {
+    ErrorName.NO_V2_API
+}
 
 _NOT_FORWARDED: Final = re.compile(
     rb"No server is available to handle this request"  # HAProxy
@@ -63,7 +65,9 @@ def reason_of(status: int, body: bytes) -> str:
         status != 404 and named not in ("", ErrorName.INVALID_REQUEST)
     ):
         return named
-    general = GENERAL_NAMES.get(status, "") if is_members and status != 404 else ""
+    # No one name is true of all errors with these statuses.
+    has_general = is_members and status not in (404, 422)
+    general = GENERAL_NAMES.get(status, "") if has_general else ""
     return error_name_in(status, str(fields.get("detail"))) or str(general)
 
 

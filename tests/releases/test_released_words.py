@@ -98,6 +98,11 @@ def test_the_errors_of_earlier_members_get_the_same_names(served):
         assert error_of(status, {}, earlier, "").reason == name
 
 
+def test_an_earlier_member_s_unknown_error_is_not_taken_for_a_limit():
+    fields = {"type": "about:blank", "title": "", "status": 422, "detail": "reused"}
+    assert not error_of(422, {}, json.dumps(fields).encode() + b"\n", "").reason
+
+
 def test_the_client_decides_without_words(monkeypatch):
     reword_errors(monkeypatch)
     cluster = FakeCluster()

@@ -74,9 +74,10 @@ def with_priorities(
 
 def _checked_url(url: str) -> str:
     if problem := url_problem(url):
-        # The reason quotes the URL, in which a password must not be repeated.
+        # The reason quotes the URL, in which a secret must not be repeated.
         scheme, host, port = read_url(url)
-        has_reason = scheme in SCHEMES and host and port and "@" not in url
+        is_bare = not set("@/?#") & set(url.partition("://")[2].rstrip("/"))
+        has_reason = scheme in SCHEMES and host and port and is_bare
         raise click.UsageError(
             "invalid peer URL: use http://HOST:PORT or https://HOST:PORT"
             + (f"; {problem}" if has_reason else "")

@@ -302,6 +302,7 @@ class Attempts:
                 f"the outcome of the request is unknown: {self.last[endpoint]}",
                 endpoint=endpoint,
                 hint=LOOK_FIRST,
+                reason=ErrorName.OUTCOME_UNKNOWN if self.reason else "",
             )
 
     def given_up(self) -> ClientError:

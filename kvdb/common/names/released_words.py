@@ -63,6 +63,7 @@ ETCD_PREFIX: Final = "etcdserver: "
 ETCD_WORDS: Final[Mapping[str, str]] = {
     ErrorName.OUTCOME_UNKNOWN: ".*(request timed out|changes may have been made).*",
     ErrorName.COMPACTED: ".*compacted.*",
+    ErrorName.FUTURE_REVISION: "mvcc: required revision is a future revision",
     ErrorName.KEY_NOT_FOUND: "key not found",
     ErrorName.LEASE_NOT_FOUND: "requested lease not found",
     ErrorName.PERMISSION_DENIED: "permission denied",

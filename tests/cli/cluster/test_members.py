@@ -5,9 +5,11 @@ import shlex
 
 import pytest
 from attrs import evolve
+from click import UsageError
 
 from kvdb.cli.cluster.join_instructions import NewMember, _plain_instructions
 from kvdb.cli.cluster.member_changes import DAMAGE, _check_replacement
+from kvdb.cli.cluster.members import _checked_url
 from kvdb.client.errors import Refused
 from kvdb.client.model import Member
 from kvdb.health import Condition
@@ -59,6 +61,13 @@ def test_add_with_an_id_prints_the_command_to_standard_error(shell):
 def test_remove_takes_an_id_or_a_peer_url(shell, target):
     assert shell.json("member", "remove", target) == {"id": 3}
     assert sorted(urls(shell)) == [1, 2]
+
+
+@pytest.mark.parametrize("url", ["http://u:secret@h:1", "http://h:1/?token=secret"])
+def test_an_invalid_peer_url_is_not_repeated(url):
+    with pytest.raises(UsageError) as refused:
+        _checked_url(url)
+    assert "secret" not in str(refused.value)
 
 
 @pytest.mark.parametrize(
