@@ -991,7 +991,7 @@ class Client(LeaseCalls, ClusterCalls, ProcessLocal):
 
     # Locks and elections.
 
-    def lock(self, name: Key, *, ttl: int = LOCK_SECONDS) -> Lock:
+    def lock(self, name: Key, *, ttl: int = LOCK_SECONDS, shared: bool = False) -> Lock:
         """
         Return a distributed lock, held during an `async with` block, or from `acquire`
         to `release`.
@@ -999,12 +999,16 @@ class Client(LeaseCalls, ClusterCalls, ProcessLocal):
         @param name: locks of this name exclude each other, including those that
             `etcdctl lock` takes.
         @param ttl: seconds after which the lock is released if this process fails.
+        @param shared: hold the lock as a reader: together with other readers, but never
+            with a contender that does not share it.
         """
         with late_imports:
             from kvdb.client.locks import Lock
+            from kvdb.client.recipes.shared_lock import SharedLock
 
+        kind = SharedLock if arguments.flag("shared", shared) else Lock
         lease = self.kept_lease(ttl)
-        return Lock(self, self._reactor, lease, key_of("name", name), self._identity)
+        return kind(self, self._reactor, lease, key_of("name", name), self._identity)
 
     def elect(self, name: Key, value: Bytes | str, *, ttl: int = LOCK_SECONDS) -> Lock:
         """
@@ -1026,8 +1030,15 @@ class Client(LeaseCalls, ClusterCalls, ProcessLocal):
     async def owner(self, name: Key) -> model.KeyValue[bytes] | None:
         """
         Return the record of the contender that holds the lock or leads the election
-        `name`, or None if there is no contender.
+        `name`, or None if there is no contender.  Of several readers, it is the first.
         """
+        with late_imports:
+            from kvdb.client.locks import without_mark
+
+        oldest = await self._oldest_contender(name)
+        return None if oldest is None else without_mark(oldest)
+
+    async def _oldest_contender(self, name: Key) -> model.KeyValue[bytes] | None:
         with late_imports:
             from kvdb.client.locks import is_contender
             from kvdb.client.operations.compound import ListKeys

@@ -26,6 +26,8 @@ import warnings
 from collections.abc import AsyncIterator
 from typing import Any, Final, Literal, Protocol
 
+from attrs import evolve
+
 from kvdb.client import arguments
 from kvdb.client.arguments import Bytes
 from kvdb.client.errors import (
@@ -70,6 +72,27 @@ def is_contender(key: bytes, prefix: bytes) -> bool:
     for that lock.  A key with a further slash belongs to a lock with a longer name.
     """
     return b"/" not in key[len(prefix) :]
+
+
+def reader_mark(lease: str) -> bytes:
+    """
+    Return the beginning of a value whose key shares its lock.  It has the id of that
+    key's lease, so no identity or copied value passes for it.
+    """
+    return b"shared:%016x:" % int(lease, 16)
+
+
+def is_reader(record: KeyValue[bytes]) -> bool:
+    """Whether a contender, whose `record` has its value, only shares the lock."""
+    return record.lease is not None and record.value.startswith(
+        reader_mark(record.lease)
+    )
+
+
+def without_mark(record: KeyValue[bytes]) -> KeyValue[bytes]:
+    """Return a contender's record with the value that its program has given."""
+    mark = reader_mark(record.lease) if record.lease else b""
+    return evolve(record, value=record.value.removeprefix(mark))
 
 
 class Lock:
@@ -213,6 +236,10 @@ class Lock:
                 await leased.end()  # deletes the key
         return True
 
+    def _mark(self, lease: str) -> bytes:
+        """Return what precedes every value of this contender's key, given its lease."""
+        return b""
+
     def _list_ahead(self, revision: int = 0) -> ListKeys:
         """
         Return the list of this contender's key and of the next older one.
@@ -230,7 +257,7 @@ class Lock:
 
         def put(lease: str) -> list[Put]:
             self.key = self._prefix + b"%x" % int(lease, 16)
-            return [Put(self.key, self._value, lease)]
+            return [Put(self.key, self._mark(lease) + self._value, lease)]
 
         try:
             done = await leased.write(compares, put, self._list_ahead())
@@ -302,6 +329,7 @@ class Lock:
             raise RuntimeError(self._not_held())
         if not (self.key and self.lease.id):  # a single attempt has found it taken
             raise LeaseLost(self._not_held())
+        value = self._mark(self.lease.id) + arguments.value_bytes(value)
         done = await self._client.txn(
             [
                 Compare(self.key, create_revision=self.revision),

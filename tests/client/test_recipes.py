@@ -67,6 +67,8 @@ def test_the_blocking_examples(cluster, capsys, monkeypatch):
     client.put("/rate/100/ann", "500")  # which never expires
     monkeypatch.setattr("time.time", lambda: 6060.0)
     assert names["is_allowed"]("ann")
+    assert names["invoices"].count() == 0
+    assert names["dead_letters"].claim(timeout=0).value == b"not a number"
     assert client.get("/reports").value == b"3"
     assert client.get("/report").value == b"done"
     assert client.count("/services/") == client.count("/scheduler/") == 0

@@ -86,8 +86,17 @@ _TTL = click.option(
     metavar="SECONDS",
     help=f"Give up after this time, with the exit status {BUSY}.  0 tries once.",
 )
+@click.option(
+    "--shared",
+    is_flag=True,
+    help="Hold the lock together with others that give this option.",
+)
 def lock(
-    name: str, command: tuple[str, ...], ttl: int, wait: float | None = None
+    name: str,
+    command: tuple[str, ...],
+    ttl: int,
+    wait: float | None = None,
+    shared: bool = False,
 ) -> Job:
     """
     Wait for the lock NAME, and run COMMAND while it is held.
@@ -95,9 +104,9 @@ def lock(
     Put -- before COMMAND, as in `kvdbctl lock --wait 0 /jobs/daily -- ./job --all`.
 
     The environment of COMMAND has KVDB_LOCK_REVISION, which is higher than that of all
-    earlier owners, KVDB_LOCK_KEY and KVDB_LOCK_LEASE.  If the lock is lost, COMMAND
-    and all that it started get SIGTERM, then SIGKILL.  Signals such as SIGUSR1 and
-    SIGWINCH are passed on to COMMAND.
+    earlier exclusive owners, KVDB_LOCK_KEY and KVDB_LOCK_LEASE.  If the lock is lost,
+    COMMAND and all that it started get SIGTERM, then SIGKILL.  Signals such as SIGUSR1
+    and SIGWINCH are passed on to COMMAND.
 
     The lock's value is this host's name and process id, which `kvdbctl owner` shows.
     """
@@ -106,10 +115,16 @@ def lock(
         raise click.UsageError(f"{command[0]}: command not found")
     inherited = profile_variables(click.get_current_context().ensure_object(dict))
 
+    def contender(session: Session, value: bytes) -> Lock:
+        from kvdb.client.locks import Lock
+        from kvdb.client.recipes.shared_lock import SharedLock
+
+        client, kind = session.client, SharedLock if shared else Lock
+        return kind(client, session.reactor, client.kept_lease(ttl), raw, value)
+
     async def job(session: Session) -> int:
         identity = os.fsencode(f"{os.uname().nodename}, pid {os.getpid()}")
-        # A candidacy is a lock with a value.
-        named = session.client.elect(raw, identity, ttl=ttl)
+        named = contender(session, identity)
         with surviving_user_signals():
             try:
                 return await run(session, named)
@@ -118,7 +133,7 @@ def lock(
                 # the lock.  Without a revision, the command cannot have run.
                 if error.status != 413 or named.revision:
                     raise
-            return await run(session, session.client.elect(raw, b"", ttl=ttl))
+            return await run(session, contender(session, b""))
 
     async def run(session: Session, wanted: Lock) -> int:
         status = None

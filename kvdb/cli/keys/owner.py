@@ -37,11 +37,14 @@ async def owner(session: Session, name: str) -> None:
     Show who holds or waits for the lock NAME, or works on the queue NAME.
 
     Contenders are listed in their order.  The first holds a lock, or leads an election.
+    Readers are shown as shared, and hold the lock if only readers are ahead of them.
     How many hold a semaphore is known only to the programs that use it.
 
     For a queue, the counts are followed by the claimed jobs.  A job's value here is its
     worker's identity.  A job without a lease was abandoned, and is about to return.
     """
+    from kvdb.client.locks import without_mark
+
     raw = key_argument(name)
     root = raw + b"/_queue/"
     first = await anext(session.client.pages(root, keys_only=True, page_keys=1))
@@ -53,7 +56,10 @@ async def owner(session: Session, name: str) -> None:
         if bare and bare != raw:
             text += f". A final slash is part of a name: try {escaped(bare)}"
         session.note(text)
-    _show(session, [(one, one.lease, one.value) for one in contenders.values()])
+    _show(
+        session,
+        [(one, one.lease, without_mark(one).value) for one in contenders.values()],
+    )
 
 
 async def _children(
@@ -100,13 +106,22 @@ def _show(
     session: Session, rows: list[tuple[KeyValue[Any], str | None, bytes]]
 ) -> None:
     """Print contenders or claims, each given as its record, its lease and its value."""
+    from kvdb.client.locks import is_reader
+
     if session.as_json:
         for record, lease, value in rows:
             texts = text_field("key", record.key) | text_field("value", value)
-            session.json({**texts, "revision": record.create_revision, "lease": lease})
+            fields = {**texts, "revision": record.create_revision, "lease": lease}
+            session.json(fields | ({"shared": True} if is_reader(record) else {}))
     elif rows:
+        heads = ["REVISION", "LEASE", "KEY", "VALUE"]
         cells = [
-            (one.create_revision, lease or "-", escaped(one.key), shown_value(value))
+            [one.create_revision, lease or "-", escaped(one.key), shown_value(value)]
             for one, lease, value in rows
         ]
-        session.table(("REVISION", "LEASE", "KEY", "VALUE"), cells, ("REVISION",))
+        modes = ["shared" if is_reader(one) else "exclusive" for one, _, _ in rows]
+        if "shared" in modes:
+            heads.insert(-1, "MODE")
+            for row, mode in zip(cells, modes, strict=True):
+                row.insert(-1, mode)
+        session.table(heads, cells, ("REVISION",))

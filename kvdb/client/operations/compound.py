@@ -22,7 +22,7 @@ from kvdb.client.fallbacks.compound import SingleSteps, Steps, TxnClient
 from kvdb.client.network.calls import Attempts, Calls, ReadAttempts
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
 from kvdb.client.operations.addition import REFUSAL_STATUSES
-from kvdb.client.txn import Compare, Operation, Put, body_of, document_of
+from kvdb.client.txn import Compare, Get, Operation, Put, body_of, document_of
 from kvdb.common.json_fields import text_field
 from kvdb.common.names.released_words import LACKS_CHILDREN
 
@@ -148,16 +148,18 @@ class Compound:
         idempotency_key: str | None = None,
         *,
         is_new: bool = False,
+        compares: Sequence[Compare] = (),
     ) -> Done:
         """
         Apply operations, and list keys at the same revision if the cluster can.
 
         @param is_new: whether the idempotency key was made for this call.
+        @param compares: nothing is applied or listed unless they hold.
         """
         token = idempotency_key or self._calls.new_idempotency_key()
         return await self._run(
-            self._attempts((), then, listed, token, is_new=is_new),
-            lambda _: self._client.txn((), then, idempotency_key=idempotency_key),
+            self._attempts(compares, then, listed, token, is_new=is_new),
+            lambda _: self._client.txn(compares, then, idempotency_key=idempotency_key),
         )
 
     async def children(self, *lists: ListKeys) -> model.Page[Any] | None:
@@ -167,11 +169,8 @@ class Compound:
         """
         if self._children.is_missing:
             return None
-        body = body_of({"then": [one.operation() for one in lists]})
-        kind = {"Content-Type": "application/json"}
-        request = HTTPRequest("POST", "/_/txn", body, kind)
         try:
-            response = await self._calls.call(request, ReadAttempts(request))
+            response = await self._read({"then": [one.operation() for one in lists]})
         except ClientError as error:
             if error.status not in REFUSAL_STATUSES:
                 raise
@@ -186,6 +185,16 @@ class Compound:
                     {"revision": revision, "keys": keys}, response.endpoint
                 )
         return None
+
+    async def read(self, compare: Compare, get: Get) -> model.TxnResult:
+        """Test a condition and read a key at one revision."""
+        return _done(await self._read(document_of([compare], [get], [get])), None).txn
+
+    async def _read(self, document: dict[str, Any]) -> HTTPResponse:
+        """Send a transaction that only reads, and so never has an unknown outcome."""
+        kind = {"Content-Type": "application/json"}
+        request = HTTPRequest("POST", "/_/txn", body_of(document), kind)
+        return await self._calls.call(request, ReadAttempts(request))
 
     def _attempts(
         self,

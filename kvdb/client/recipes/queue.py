@@ -3,10 +3,13 @@ The work queue: jobs that are claimed under a lease, and acknowledged when done.
 
 A queue keeps these keys below `NAME/_queue/`, and touches no others:
 
-* `jobs/ID` holds a job's value until the job is acknowledged;
+* `jobs/ID` holds a job's value until the job is acknowledged.  The id is random, or the
+  hash of the job's key, and then it recurs;
 * `waiting/POSITION-ID` marks a waiting job.  The position is a revision, so the order
   needs no clocks.  The value is the number of earlier claims;
-* `claimed/ID` replaces that key while a worker has the job;
+* `claimed/ID` replaces that key while a worker has the job.  A claim is known by the
+  revision that created this record.  A put of the job's key sets its value to 0, which
+  keeps a worker of any release from removing the job;
 * `owners/ID` is attached to the worker's lease.  A claimed job without an owner has
   been abandoned, and is put back by the next worker that checks.  A job that is
   released with a delay stays claimed, and its owner is a lease that nobody renews;
@@ -37,7 +40,9 @@ import re
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from enum import IntEnum
 from functools import partial
+from hashlib import sha256
 from typing import Final, NamedTuple, Self
 
 from twisted.internet.defer import CancelledError
@@ -48,6 +53,7 @@ from kvdb.client.errors import (
     CHECK_MAJORITY,
     BadRequest,
     ClientError,
+    Compacted,
     Conflict,
     OutcomeUnknown,
     Unavailable,
@@ -61,7 +67,7 @@ from kvdb.client.network.addresses import Key, query
 from kvdb.client.network.exchange import HTTPRequest
 from kvdb.client.operations import retries
 from kvdb.client.operations.addition import REFUSAL_STATUSES
-from kvdb.client.operations.compound import ListKeys
+from kvdb.client.operations.compound import Done, ListKeys
 from kvdb.client.recipes.context import PERMANENT_ERRORS, Context
 from kvdb.client.txn import Compare, Delete, Get, Operation, Put
 from kvdb.common.api_limits import MAX_TTL
@@ -71,6 +77,9 @@ CANDIDATES: Final = 16
 
 WAKE_ATTEMPTS: Final = 16
 """The most attempts to wake an idle worker that no other client has woken first."""
+
+PUT_ATTEMPTS: Final = 100
+"""The most attempts to put a job with a key while others keep changing its state."""
 
 RECOVERY_SECONDS: Final = 5
 """Seconds between checks for abandoned jobs, and between an idle worker's looks."""
@@ -112,11 +121,23 @@ def _of_form(
 
 
 class _Claim(NamedTuple):
-    """A job's id, the revision of its claim, and how often it has been claimed."""
+    """
+    A job's id, the revision of its claim, and how often it has been claimed.  That
+    count is 0 if the job is known to have been put again since.
+    """
 
     job: bytes
     revision: int
     attempts: int
+
+
+class _Found(IntEnum):
+    """The state in which a put finds the job of its key."""
+
+    ABSENT = 0
+    WAITING = 1
+    CLAIMED = 2
+    PUT_SINCE_CLAIM = 3
 
 
 class _Keys:
@@ -145,6 +166,32 @@ class _Keys:
         # A transaction could raise `OutcomeUnknown`, although no job was added yet.
         pages = self._client.pages(self.checked, keys_only=True, page_keys=1)
         return (await anext(pages)).revision
+
+    async def find(self, job: bytes) -> tuple[int, int]:
+        """The cluster's current revision, and the `_Found` state of a job."""
+        exists = Compare(self.jobs + job, exists=True)
+        read = await self._context.compound.read(exists, Get(self.claimed + job))
+        if isinstance(claim := read.results[0], KeyValue):
+            found = _Found.PUT_SINCE_CLAIM if claim.value == b"0" else _Found.CLAIMED
+        else:
+            found = _Found.WAITING if read.succeeded else _Found.ABSENT
+        return read.revision, found
+
+    def put_if(
+        self, found: int, job: bytes, value: bytes, position: int
+    ) -> tuple[list[Compare], list[Operation]]:
+        """The transaction that puts the job of a key, if it is still as `found`."""
+        stored, claimed = self.jobs + job, self.claimed + job
+        writes: list[Operation] = [Put(stored, value)]
+        if found == _Found.CLAIMED:
+            return [Compare(claimed, exists=True)], [*writes, Put(claimed, b"0")]
+        if found == _Found.PUT_SINCE_CLAIM:
+            # Workers of release 0.8.0 cannot put back a record that keeps changing.
+            return [Compare(claimed, value=b"0")], writes
+        if found == _Found.ABSENT:
+            writes += [Delete(self.owners + job), self.enqueue(job, position, 0)]
+        is_same = Compare(stored, exists=found == _Found.WAITING)
+        return [is_same, Compare(claimed, exists=False)], writes
 
     async def first(
         self, prefix: bytes, form: re.Pattern[bytes]
@@ -190,6 +237,16 @@ class _Keys:
             operations.append(Put(self.workers + lease.encode(), identity, lease))
         return operations
 
+    async def drop_if_claimed(self, waiting: KeyValue[bytes]) -> None:
+        """
+        Delete a `waiting/` record whose job is claimed.  A job has two such records if
+        an operator has cancelled it, and its key was put again.
+        """
+        is_claimed = Compare(
+            self.claimed + waiting.key.rpartition(b"-")[2], exists=True
+        )
+        await self._client.txn([is_claimed], [Delete(waiting.key)])
+
     async def undo_claim(self, waiting: KeyValue[bytes], lease: str) -> None:
         """
         Restore the `waiting/` record of a job that `lease` may have claimed, but that
@@ -229,7 +286,7 @@ class _Keys:
                 operations += [Delete(self.claimed + job), Delete(self.owners + job)]
                 operations.append(self.enqueue(job, position, attempts))
             done = await self._client.txn(
-                [Compare(self.claimed + c.job, revision=c.revision) for c in claims],
+                [self._is_current(claim) for claim in claims],
                 operations,
                 [Get(self.claimed + claim.job) for claim in claims],
             )
@@ -238,10 +295,19 @@ class _Keys:
                 break
             claims = [
                 claim
+                if record.revision == claim.revision
+                else claim._replace(attempts=0)
                 for claim, record in zip(claims, done.results, strict=True)
-                if isinstance(record, KeyValue) and record.revision == claim.revision
+                if isinstance(record, KeyValue)
+                and record.create_revision == claim.revision
             ]
         return len(claims)
+
+    def _is_current(self, claim: _Claim) -> Compare:
+        """The condition that a claim stands, with the same count of attempts."""
+        if claim.attempts:
+            return Compare(self.claimed + claim.job, revision=claim.revision)
+        return Compare(self.claimed + claim.job, create_revision=claim.revision)
 
     async def put_back_after(self, seconds: float, claim: _Claim) -> None:
         """Spare a delayed job the wait for the next check for abandoned jobs."""
@@ -313,7 +379,8 @@ class Job:
     A job that this process has claimed.  Leaving an `async with` block on the job
     acknowledges it, or releases it if the block raises an exception.
 
-    @ivar id: the job's id, which `WorkQueue.put` returned.
+    @ivar id: the job's id, which `WorkQueue.put` returned.  Jobs with the same key
+        have the same id.
     @ivar value: the job's value.
     @ivar attempt: 1 for the job's first claim, and higher for each later one.
     @ivar revision: the revision of the claim, for use as a fencing token.
@@ -365,8 +432,9 @@ class Job:
 
     async def ack(self) -> bool:
         """
-        Remove the job from the queue, because it is done.  During an outage, this call
-        waits for the cluster.
+        Remove the job from the queue, because it is done.  If its key was put since the
+        claim, it returns as a new job.  During an outage, this call waits for the
+        cluster.
 
         @return: False if the claim was lost or released, so that the job may run again.
         """
@@ -440,7 +508,7 @@ class Job:
         client, keys, job = self._context.client, self._keys, self._id
         lease = await client.create_lease(math.ceil(self._delay))
         done = await client.txn(
-            [Compare(keys.claimed + job, revision=self.revision)],
+            [Compare(keys.claimed + job, create_revision=self.revision)],
             [Put(keys.owners + job, b"%d" % self.attempt, lease)],
         )
         if not done.succeeded:
@@ -468,9 +536,26 @@ class Job:
             [Delete(prefix + job) for prefix in (keys.jobs, keys.claimed, keys.owners)],
             idempotency_key=f"ack:{self.id}:{self.revision}",
         )
-        self._is_settled, self._is_acknowledged = True, done.succeeded
-        if not done.succeeded:
+        self._is_acknowledged = done.succeeded or await self._run_again(done.revision)
+        self._is_settled = True
+        if not self._is_acknowledged:
             logger.warning("a job was done after its claim was lost, and may run again")
+
+    async def _run_again(self, revision: int) -> bool:
+        """
+        Return whether only a put of its key has kept the job from being removed at
+        `revision`, and in that case put it back.
+        """
+        keys, claim = self._keys, self._claim._replace(attempts=0)
+        # The lease has ended, so another worker may have put the job back by now.
+        pages = self._context.client.pages(keys.claimed + self._id, revision=revision)
+        try:
+            records = (await anext(pages)).entries
+        except Compacted:
+            return bool(await keys.put_back([claim]))
+        if is_ours := any(one.create_revision == self.revision for one in records):
+            await keys.put_back([claim])
+        return is_ours
 
 
 class _Crowd:
@@ -526,32 +611,75 @@ class WorkQueue:
         self._iterating: set[Task[None]] = set()  # the claims that `stop` ends
 
     async def put(
-        self, value: Bytes | str, *, retry_of: OutcomeUnknown | None = None
+        self,
+        value: Bytes | str,
+        *,
+        key: Key | None = None,
+        retry_of: OutcomeUnknown | None = None,
     ) -> str:
         """
         Add a job at the end of the queue, and return its id.
 
+        @param key: if the queue has a job with this key, replace that job's value
+            instead.  If the job is running, it runs again afterwards.
         @param retry_of: the error of the latest attempt to add this same job.  The job
             is then added once in total.
         @raise OutcomeUnknown: the job may have been added, or may yet be.
         """
         value, keys = arguments.value_bytes(value), self._keys
+        if key is not None:
+            return await self._put_keyed(arguments.key_of("key", key), value, retry_of)
         if retry_of is None:
             token, position = self._client.new_idempotency_key(), await keys.revision()
         else:
             token, (position,) = retries.parts_of("queue", retry_of)
         job = token.encode()
+        writes = [Put(keys.jobs + job, value), keys.enqueue(job, position, 0)]
+        token = retries.idempotency_key("queue", token, position)
+        await self._wake_worker(await self._write([], writes, token, retry_of))
+        return job.decode()
+
+    async def _write(
+        self,
+        compares: Sequence[Compare],
+        writes: Sequence[Operation],
+        token: str,
+        retry_of: OutcomeUnknown | None,
+    ) -> Done:
+        """Send a put with the idempotency key `token`, and list some idle workers."""
+        idle = ListKeys(self._keys.idle, CANDIDATES)
         with retries.still_unknown(retry_of):
-            _, listed, first = await self._context.compound.then_list(
-                [Put(keys.jobs + job, value), keys.enqueue(job, position, 0)],
-                ListKeys(keys.idle, CANDIDATES),
-                retries.idempotency_key("queue", token, position),
-                is_new=retry_of is None,
+            return await self._context.compound.then_list(
+                writes, idle, token, is_new=retry_of is None, compares=compares
             )
-        idle = _of_form(first, keys.idle, _LEASE)
-        if idle or listed is None:
-            await keys.wake_workers(1, idle)
-        return token
+
+    async def _wake_worker(self, put: Done) -> None:
+        idle = _of_form(put.first, self._keys.idle, _LEASE)
+        if idle or put.listed is None:
+            await self._keys.wake_workers(1, idle)
+
+    async def _put_keyed(
+        self, key: bytes, value: bytes, retry_of: OutcomeUnknown | None
+    ) -> str:
+        keys, job = self._keys, sha256(key).hexdigest()[:32].encode()
+        for _ in range(PUT_ATTEMPTS):
+            if retry_of is None:
+                token = self._client.new_idempotency_key()
+                position, found = await keys.find(job)
+            else:
+                token, (position, found) = retries.parts_of("keyed-put", retry_of)
+            token = retries.idempotency_key("keyed-put", token, position, found)
+            compares, writes = keys.put_if(found, job, value, position)
+            done = await self._write(compares, writes, token, retry_of)
+            if done.txn.succeeded:
+                if found == _Found.ABSENT:
+                    await self._wake_worker(done)
+                return job.decode()
+            retry_of = None
+        raise Conflict(
+            f"the job was not put: others changed it in all {PUT_ATTEMPTS} attempts",
+            done.txn.revision,
+        )
 
     async def count(self) -> int:
         """Return the number of jobs that are waiting or claimed."""
@@ -645,13 +773,19 @@ class WorkQueue:
     async def _wait_for_job(self, lease: KeptLease, deadline: float) -> Job | None:
         keys = self._keys
         idle_since = 0  # the revision that wrote this worker's `idle/` key, or 0
+        lost = None  # the record of the latest claim that failed
         while True:
             lease.check()
             if waiting := await self._first_waiting(deadline):
+                if lost and lost in waiting:  # so no other worker has taken it
+                    await keys.drop_if_claimed(lost)
+                    lost = None
+                    continue
                 begun, record = self._context.now(), self._crowd.choose(waiting)
                 try:
                     job = await self._take(record, lease, bool(idle_since))
                 except Conflict:
+                    lost = record
                     now = self._missed_at = self._context.now()
                     pause = min(self._crowd.lost(now - begun), deadline - now)
                     # The last jobs of a burst must not wait for workers that pause.
@@ -691,14 +825,17 @@ class WorkQueue:
         @raise Conflict: another worker was faster.
         """
         keys = self._keys
+        job, attempt = record.key.rpartition(b"-")[2], _claims_of(record) + 1
         try:
             done, _, _ = await leased_key(lease).write(
-                [Compare(record.key, revision=record.revision)],
+                [
+                    Compare(record.key, revision=record.revision),
+                    Compare(keys.claimed + job, exists=False),
+                ],
                 partial(keys.claim, record),
             )
             if not done.succeeded:
                 raise Conflict("another worker has claimed the job", 0)
-            job, attempt = record.key.rpartition(b"-")[2], _claims_of(record) + 1
             if is_idle and not done.results[1]:
                 # This worker was just woken for another job.
                 await keys.wake_workers()
@@ -708,9 +845,12 @@ class WorkQueue:
             elif large := await self._client.get(keys.jobs + job, default=None):
                 value = large.value  # too large for the response to a transaction
             else:  # an operator has deleted the job
-                await self._client.txn(
-                    [], [Delete(keys.claimed + job), Delete(keys.owners + job)]
+                cleared = await self._client.txn(
+                    [Compare(keys.claimed + job, revision=done.revision)],
+                    [Delete(keys.claimed + job), Delete(keys.owners + job)],
                 )
+                if not cleared.succeeded:  # its key may have been put again
+                    await keys.put_back([_Claim(job, done.revision, 0)])
                 return None
             lease.check()
             return Job(
@@ -792,7 +932,9 @@ class WorkQueue:
             ):
                 for record in _of_form(page.entries, keys.claimed, _ID):
                     if (job := record.key[len(keys.claimed) :]) not in owned:
-                        batch.append(_Claim(job, record.revision, _claims_of(record)))
+                        batch.append(
+                            _Claim(job, record.create_revision, _claims_of(record))
+                        )
                     if len(batch) == PUT_BACK_JOBS:
                         if not await keys.put_back(batch):
                             return  # another worker's check is ahead of this one

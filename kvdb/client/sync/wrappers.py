@@ -299,15 +299,23 @@ class WorkQueue(_Reopening[queue.WorkQueue]):
 
     _is_stopped = False
 
-    def put(self, value: Bytes | str, *, retry_of: OutcomeUnknown | None = None) -> str:
+    def put(
+        self,
+        value: Bytes | str,
+        *,
+        key: Key | None = None,
+        retry_of: OutcomeUnknown | None = None,
+    ) -> str:
         """
         Add a job at the end of the queue, and return its id.
 
+        @param key: if the queue has a job with this key, replace that job's value
+            instead.  If the job is running, it runs again afterwards.
         @param retry_of: the error of the latest attempt to add this same job.  The job
             is then added once in total.
         @raise OutcomeUnknown: the job may have been added, or may yet be.
         """
-        return self._runner.run(self._inner.put(value, retry_of=retry_of))
+        return self._runner.run(self._inner.put(value, key=key, retry_of=retry_of))
 
     def count(self) -> int:
         """Return the number of jobs that are waiting or claimed."""

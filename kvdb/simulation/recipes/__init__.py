@@ -11,7 +11,8 @@ members and the applications have faults.  Begin with `phases`.
     holders                  the checks of whoever holds a lock, a leadership or a job
     locks, leadership,       one workload for each recipe, with the checks of what the
     counters, queues,        manual promises of it
-    mappings, registrations
+    keyed_jobs, mappings,
+    registrations
 
 Rules:
 

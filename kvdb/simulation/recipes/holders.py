@@ -10,7 +10,7 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from contextlib import contextmanager
 
 from attrs import define, field
@@ -68,15 +68,19 @@ class Holders:
             is_there = record and record.create_revision == one.holder.revision
             require(is_there or one.is_robbed, f"{one.key!r} is gone, but still held")
 
-    def require_turn(self, holder: Lock | Leadership, places: int) -> None:
+    def require_turn(
+        self, holder: Lock | Leadership, places: int, companions: Container[bytes] = ()
+    ) -> None:
         """
         Require that a new holder's key is among the `places` oldest.  With `check`,
         this limits the number of holders, serves the contenders in order, and makes a
         lock's fencing tokens rise.
+
+        @param companions: keys that do not count.
         """
         older = [
             key
             for key, record in self._records.items()
-            if record.create_revision < holder.revision
+            if record.create_revision < holder.revision and key not in companions
         ]
         require(len(older) < places, f"{holder.key!r} is held ahead of {older}")

@@ -1,12 +1,13 @@
 """
-The workloads of locks and semaphores.
+The workloads of locks, shared locks and semaphores.
 
 Rules, besides those of `kvdb.simulation.recipes.holders`:
 
 * `acquire` keeps to its `timeout`, also when a `Lock` is used again;
 * a single attempt fails only if all places were taken at some time during the call, and
   writes no key if they were taken all the time;
-* a holder notices that its key was deleted, and `release` reports every loss.
+* a holder notices that its key was deleted, and `release` reports every loss;
+* for a reader, only writers count as contenders, whatever either has proclaimed.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class Locks(RecipeWorkload):
     """
 
     name = "lock"
-    events = ("acquired", "refused", "lost", "robbed")
+    events: ClassVar[tuple[str, ...]] = ("acquired", "refused", "lost", "robbed")
     places: ClassVar[int] = 1
 
     def __init__(self, cluster: Cluster, apps: Sequence[Application]) -> None:
@@ -45,6 +46,13 @@ class Locks(RecipeWorkload):
     def new_lock(self, client: Client) -> Lock:
         """Create the object through which `client` contends."""
         return client.lock(self.prefix[:-1], ttl=self.ttl)
+
+    def companions(self, lock: Lock) -> set[bytes]:
+        """Return the keys, past and present, that must not keep `lock` waiting."""
+        return set()
+
+    async def begin_work(self, app: Application, lock: Lock) -> None:
+        """Do what a holder does first."""
 
     def check(self) -> None:
         self._holders.check()
@@ -70,13 +78,17 @@ class Locks(RecipeWorkload):
             require(timeout is not None, "acquire() gave up without a timeout")
             if timeout == 0:
                 key = b"" if lock.key == earlier_key else lock.key
-                self._check_refusal(key, self._contenders[first:])
+                self._check_refusal(lock, key, self._contenders[first:])
         return is_acquired
 
-    def _check_refusal(self, key: bytes, states: list[frozenset[bytes]]) -> None:
+    def _check_refusal(
+        self, lock: Lock, key: bytes, states: list[frozenset[bytes]]
+    ) -> None:
         """Check a failed single attempt, given its key and the contenders meanwhile."""
         own = {key}
-        taken = [len(keys - own) >= self.places for keys in states]
+        taken = [
+            len(keys - own - self.companions(lock)) >= self.places for keys in states
+        ]
         require(any(taken), f"a free {self.name} was refused")
         has_written = any(own & keys for keys in states)
         require(not (has_written and all(taken)), f"{key!r} was written in vain")
@@ -86,7 +98,8 @@ class Locks(RecipeWorkload):
         try:
             with self._holders.holding(lock, lock.key) as holding:
                 if lock.is_held:
-                    self._holders.require_turn(lock, self.places)
+                    self._holders.require_turn(lock, self.places, self.companions(lock))
+                    await self.begin_work(app, lock)
                 await app.dawdle(0.02, 1.0, 1.0 if self.cluster.mended else self.ttl)
                 if not (lock.is_held or self.cluster.mended):
                     # A lost lock must stay lost when the cluster comes back.
@@ -120,3 +133,40 @@ class Semaphores(Locks):
 
     def new_lock(self, client: Client) -> Lock:
         return client.semaphore(self.prefix[:-1], self.places, ttl=self.ttl)
+
+
+class SharedLocks(Locks):
+    """Applications hold one lock as readers and as writers."""
+
+    name = "shared lock"
+    events = (*Locks.events, "held beside a reader", "proclaimed")
+    workers = 2
+
+    def __init__(self, cluster: Cluster, apps: Sequence[Application]) -> None:
+        super().__init__(cluster, apps)
+        self._random = cluster.random("readers")
+        self._readers: list[Lock] = []
+        self._reader_keys: set[bytes] = set()
+
+    def new_lock(self, client: Client) -> Lock:
+        is_shared = self._random.random() < 0.65
+        lock = client.lock(self.prefix[:-1], ttl=self.ttl, shared=is_shared)
+        if is_shared:
+            self._readers.append(lock)
+        return lock
+
+    def check(self) -> None:
+        super().check()
+        self._reader_keys.update(lock.key for lock in self._readers)
+
+    def companions(self, lock: Lock) -> set[bytes]:
+        return self._reader_keys if lock in self._readers else set()
+
+    async def begin_work(self, app: Application, lock: Lock) -> None:
+        if sum(reader.is_held for reader in self._readers) > 1:
+            self.count("held beside a reader")
+        if app.random.random() < 0.5:
+            # A writer must not become a reader by copying a reader's value.
+            values = [one.value for key, one in self.records.items() if key != lock.key]
+            await lock.proclaim(values[0][:30] if values else b"working")
+            self.count("proclaimed")

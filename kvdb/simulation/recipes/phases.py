@@ -31,8 +31,9 @@ from kvdb.simulation.faults import Fault, arm, mend
 from kvdb.simulation.recipes.application import Application, PlannedError
 from kvdb.simulation.recipes.counters import Counters
 from kvdb.simulation.recipes.faults import resume, strikes_at
+from kvdb.simulation.recipes.keyed_jobs import KeyedJobs
 from kvdb.simulation.recipes.leadership import Elections
-from kvdb.simulation.recipes.locks import Locks, Semaphores
+from kvdb.simulation.recipes.locks import Locks, Semaphores, SharedLocks
 from kvdb.simulation.recipes.mappings import Mappings
 from kvdb.simulation.recipes.queues import Queues
 from kvdb.simulation.recipes.registrations import Registrations
@@ -46,6 +47,8 @@ WORKLOADS: Final[dict[str, type[RecipeWorkload]]] = {
     "queue": Queues,
     "mapping": Mappings,
     "registration": Registrations,
+    "shared lock": SharedLocks,
+    "keyed job": KeyedJobs,
 }
 """Maps the name of each recipe to its workload."""
 
