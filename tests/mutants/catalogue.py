@@ -66,7 +66,7 @@ MUTANTS: Final = (
         "rest/confirmations.py",
         "yield lambda task: self._database.read_for(task, is_urgent=True)",
         "pass",
-        seed=1,
+        seed=3,
     ),
     Mutant(
         "confirmations: their arrival counts as the proof",
@@ -82,7 +82,7 @@ MUTANTS: Final = (
         "leased.guard(self.key, self.revision)",
         "leased.guard(self.key, self.revision); self.lease.when_lost().addCallback("
         "lambda _: leased.tasks.start(leased.resume(self.key, self.revision)))",
-        seed=126,
+        seed=216,
         mode="recipes",
     ),
     Mutant(
@@ -90,7 +90,7 @@ MUTANTS: Final = (
         "client/locks.py",
         "leased.guard(self.key, self.revision)",
         "pass",
-        seed=14,
+        seed=9,
         mode="recipes",
     ),
     Mutant(
@@ -122,7 +122,7 @@ MUTANTS: Final = (
         "client/recipes/queue.py",
         'idempotency_key=f"ack:{self.id}:{self.revision}",',
         "",
-        seed=214,
+        seed=13,
         mode="recipes",
     ),
     Mutant(
@@ -138,7 +138,7 @@ MUTANTS: Final = (
         "client/locks.py",
         "self._mark(self.lease.id) + ",
         "",
-        seed=7,
+        seed=16,
         mode="recipes",
     ),
     Mutant(
@@ -154,7 +154,7 @@ MUTANTS: Final = (
         "client/recipes/queue.py",
         "[is_same, Compare(claimed, exists=False)]",
         "[is_same]",
-        seed=8,
+        seed=35,
         mode="recipes",
     ),
     Mutant(
