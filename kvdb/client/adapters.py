@@ -270,7 +270,7 @@ class JobState(Wrapper[Job]):
 
     @property
     def id(self) -> str:
-        """The job's id, which the queue's `put` returned."""
+        """The job's id, which the queue's `put` returned.  It recurs with the key."""
         return self._inner.id
 
     @property
@@ -280,7 +280,10 @@ class JobState(Wrapper[Job]):
 
     @property
     def attempt(self) -> int:
-        """1 for the job's first claim, and higher for each later one."""
+        """
+        1 for the job's first claim, and higher for each later one.  A put of its key
+        while it is claimed or delayed starts the count again.
+        """
         return self._inner.attempt
 
     @property

@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.defer import Deferred, gatherResults
 
-from kvdb.client import Client, Unavailable
+from kvdb.client import Client, OutcomeUnknown, Unavailable
 from kvdb.client.testing import FakeCluster
 from tests.client.earlier import refuse_compound
 
@@ -121,3 +121,12 @@ def test_a_put_whose_read_gets_no_response_has_a_known_outcome(cluster):
         member.latency = 1000
     with pytest.raises(Unavailable):
         put(cluster, "v")
+
+
+@pytest.mark.parametrize(
+    ("key", "token"), [("k", "queue:a:1"), (None, "keyed-put:a:1:0")]
+)
+def test_a_retry_cannot_add_or_drop_the_key(cluster, key, token):
+    queue = cluster.client().queue("/q")
+    with pytest.raises(ValueError, match="the same key"):
+        cluster.run(queue.put("v", key=key, retry_of=OutcomeUnknown("", token)))

@@ -382,7 +382,8 @@ class Job:
     @ivar id: the job's id, which `WorkQueue.put` returned.  Jobs with the same key
         have the same id.
     @ivar value: the job's value.
-    @ivar attempt: 1 for the job's first claim, and higher for each later one.
+    @ivar attempt: 1 for the job's first claim, and higher for each later one.  A put of
+        its key while it is claimed or delayed starts the count again.
     @ivar revision: the revision of the claim, for use as a fencing token.
     @ivar lease: the lease of the claim, which is renewed in the background.
     """
@@ -627,6 +628,13 @@ class WorkQueue:
         @raise OutcomeUnknown: the job may have been added, or may yet be.
         """
         value, keys = arguments.value_bytes(value), self._keys
+        other_kind = "keyed-put:" if key is None else "queue:"
+        if isinstance(retry_of, OutcomeUnknown) and retry_of.idempotency_key.startswith(
+            other_kind
+        ):
+            raise ValueError(
+                "retry_of: requires the same key as the put that it repeats"
+            )
         if key is not None:
             return await self._put_keyed(arguments.key_of("key", key), value, retry_of)
         if retry_of is None:

@@ -8,7 +8,7 @@ Rules:
 
 * a reader waits for the nearest writer ahead, and never for a reader or a younger key;
 * a key has its mark from its first write to its last.  So a reader never looks again at
-  the readers that it has passed, and a hand-over costs the same in any line.
+  the readers that it has passed, and finds no key ahead after an ordinary hand-over.
 """
 
 from __future__ import annotations

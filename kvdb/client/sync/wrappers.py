@@ -247,8 +247,9 @@ class Job(_Block[queue.Job], JobState):
 
     def ack(self) -> bool:
         """
-        Remove the job from the queue, because it is done.  During an outage, this call
-        waits for the cluster.
+        Remove the job from the queue, because it is done.  If its key was put since the
+        claim, it returns as a new job.  During an outage, this call waits for the
+        cluster.
 
         @return: False if the claim was lost or released, so that the job may run again.
         """
