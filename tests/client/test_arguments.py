@@ -49,6 +49,7 @@ WRONG: Final[dict[str, tuple[Any, ...]]] = {
     "of_leader": (*NO_FLAGS, None),
     "reverse": (*NO_FLAGS, None),
     "ordered": (*NO_FLAGS, None),
+    "shared": (*NO_FLAGS, None),
     "learner": (*NO_FLAGS, None),
     "advance": (*NO_FLAGS, None),
     "revision": NO_NUMBERS,
