@@ -262,7 +262,8 @@ MODULES: Final = {
 NAMES: Final[dict[str, dict[str, str]]] = {
     "kvdb.node.watches": {"CHANGE_BYTES": "kvdb.node.large_revisions:CHANGE_BYTES"},
     "kvdb.deploy.administrator": {
-        "MACHINE_USER": "kvdb.deploy.machine_users:MACHINE_USER"
+        "MACHINE_USER": "kvdb.deploy.machine_users:MACHINE_USER",
+        "administrator_path": "kvdb.deploy.record:administrator_path",
     },
     "kvdb.server.config.config_file": {"LISTS": "kvdb.server.config.options:LISTS"},
     "kvdb.server.config.settings": {
