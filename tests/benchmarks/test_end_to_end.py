@@ -54,11 +54,18 @@ def test_every_load_with_a_goal_is_valid_on_kvdb(tmp_path: Path) -> None:
     assert status == 0  # any failed request or missing event makes it 1
     results = json.loads((tmp_path / "results.json").read_text())
     assert len({one["point"]["label"] for one in results["measurements"]}) == 16
-    assert len(results["goals"]) == 73
-    # Only the goals for CPU time and for the flood can be judged without etcd.
+    assert len(results["goals"]) == 79
+    # Only these goals can be judged without etcd.
     judged = [goal["what"] for goal in results["goals"] if goal["measured"] is not None]
     suites = Counter(what.partition(":")[0] for what in judged)
-    assert suites == {"counts": 2, "http-costs": 9, "client": 3, "flood": 3}
+    assert suites == {
+        "counts": 2,
+        "http-costs": 9,
+        "client": 3,
+        "flood": 3,
+        "idle, kvdb": 2,
+        "idle, kvdb-grpc": 2,
+    }
 
 
 @pytest.mark.slow

@@ -106,7 +106,7 @@ def test_an_unknown_suite_is_refused_with_the_list_of_suites(name, capsys):
 
 def test_no_goal_is_met_without_both_figures():
     results = Results(rates("tls", Kind.PUT, {"kvdb-grpc": 100}))
-    assert [row[1:] for row in verdicts(results)] == [(None, "not measured")] * 61
+    assert [row[1:] for row in verdicts(results)] == [(None, "not measured")] * 67
 
 
 def test_a_rate_has_a_ratio_to_the_baseline_but_no_goal():
