@@ -50,7 +50,9 @@ def writer():
 
 def etcdctl():
     work = "flock -n lock.guard sleep 0.1 && echo held || echo overlap"
-    words = ["etcdctl", "--endpoints", urls, "lock", "--ttl=5", "/l", "--", "sh", "-c"]
+    # Its lease must outlast the outage: etcdctl 3.4 takes the lock even if its own key
+    # has expired during the wait.
+    words = ["etcdctl", "--endpoints", urls, "lock", "--ttl=60", "/l", "--", "sh", "-c"]
     done = subprocess.run([*words, work], cwd=directory, capture_output=True)
     assert b"overlap" not in done.stdout
     if b"held" in done.stdout:
