@@ -41,6 +41,8 @@ const (
 	recoveryMultiple = 4
 	// Idle HTTP connections that are kept for each member.  Further ones are closed.
 	maxIdleConnections = 256
+	// Puts in flight over HTTP.  With the idle connections, they fit into 16,384 file descriptors.
+	maxHTTPPuts = 15000
 	// The range of the TTLs of the bystanders' sessions, in seconds.
 	shortestTTL, longestTTL = 5, 10
 )
@@ -154,11 +156,13 @@ func measureCapacity(s *settings, put putter) (float64, error) {
 // The puts that began in one second.
 type tally struct{ begun, succeeded, prompt int }
 
-// Begins puts on schedule, however many are still waiting.
+// Begins puts on schedule, while fewer than maxWaiting are in flight.
 type openLoop struct {
 	put             putter
 	start, floodEnd time.Time
 	nextNumber      int
+	maxWaiting      int64
+	waiting         atomic.Int64
 	// Guards the fields below.
 	sync.Mutex
 	seconds                  []tally
@@ -176,7 +180,8 @@ func (l *openLoop) offerForSecond(rate float64) {
 	l.Unlock()
 	from, begun := l.start.Add(time.Duration(second)*time.Second), 0
 	for elapsed := time.Since(from); elapsed < time.Second; elapsed = time.Since(from) {
-		for ; float64(begun) < rate*elapsed.Seconds(); begun++ {
+		for ; float64(begun) < rate*elapsed.Seconds() && l.waiting.Load() < l.maxWaiting; begun++ {
+			l.waiting.Add(1)
 			l.nextNumber++
 			go l.send(second, l.nextNumber, time.Now())
 		}
@@ -190,6 +195,7 @@ func (l *openLoop) offerForSecond(rate float64) {
 func (l *openLoop) send(second, number int, sent time.Time) {
 	err := l.put(number, sent.Add(putDeadline))
 	answered := time.Now()
+	l.waiting.Add(-1)
 	l.Lock()
 	defer l.Unlock()
 	switch {
@@ -243,8 +249,9 @@ func runFlood(s *settings) (err error) {
 	}
 	// Collecting the stacks of thousands of waiting puts would take much of the client's CPU.
 	debug.SetGCPercent(800)
-	put := httpPutter(s)
+	put, maxWaiting := httpPutter(s), int64(maxHTTPPuts)
 	if s.transport == "grpc" {
+		maxWaiting = maxGRPCRequests
 		if put, err = grpcPutter(s); err != nil {
 			return err
 		}
@@ -256,7 +263,7 @@ func runFlood(s *settings) (err error) {
 	ownPid := fmt.Sprint(os.Getpid())
 	cpuBefore, _ := cpuTime(ownPid) // a process can always read its own clock
 	start := time.Now()
-	loop := &openLoop{put: put, start: start, floodEnd: start.Add(duration)}
+	loop := &openLoop{put: put, start: start, floodEnd: start.Add(duration), maxWaiting: maxWaiting}
 	for second := 0; second < s.seconds; second++ {
 		loop.offerForSecond(s.floodFactor * report.Capacity)
 	}
