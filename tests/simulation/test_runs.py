@@ -81,10 +81,12 @@ def test_a_seed_reproduces_its_run() -> None:
     script = (
         "from kvdb.simulation.run import run\n"
         "from kvdb.simulation.swarm import draw_case\n"
+        "from kvdb.simulation.checks.model import OMITTED\n"
         "lines = []\n"
         "report = run(draw_case(10, 12.0), lines.append)\n"
         "assert report.violation is None, report.violation\n"
-        "print(report.hash, report.events, len(lines))\n"
+        # The hash includes the text of this result, which few seeds reach.
+        "print(report.hash, report.events, len(lines), [OMITTED])\n"
     )
     said = {
         subprocess.run(

@@ -126,7 +126,7 @@ class Request:
         return re.sub("-{20,}", "-...", text)  # the padding of long values
 
 
-OMITTED = object()
+OMITTED = "omitted"
 
 
 @frozen(slots=True)
