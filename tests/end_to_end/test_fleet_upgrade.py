@@ -1,6 +1,6 @@
 """
-A cluster with TLS goes from 0.7.0 to this release and back, under a fleet whose
-clients are of both releases.  FLEET sets the number of clients of each.
+A cluster with TLS goes from a release with the same formats to this one and back, under
+a fleet whose clients are of both releases.  FLEET sets the number of clients of each.
 """
 
 import os
@@ -61,10 +61,11 @@ asyncio.run(main())
 
 
 @pytest.fixture
-def earlier(tmp_path_factory):
-    return Code(code_of("2baf464", tmp_path_factory.mktemp("0.7.0")), [])
+def earlier(commit, tmp_path_factory):
+    return Code(code_of(commit, tmp_path_factory.mktemp(commit)), [])
 
 
+@pytest.mark.parametrize("commit", ["2baf464", "ab279a3"])
 def test_a_fleet_keeps_its_leases_there_and_back(tmp_path, earlier):
     cluster, fleets, steps = LocalCluster(tmp_path), [], []
     cluster.prepare(3, "https")
@@ -124,6 +125,7 @@ def test_a_fleet_keeps_its_leases_there_and_back(tmp_path, earlier):
     assert not any("Traceback" in node.log for node in nodes)
 
 
+@pytest.mark.parametrize("commit", ["2baf464"])
 def test_a_member_of_0_7_0_keeps_its_copy_among_upgraded_ones(tmp_path, earlier):
     cluster = LocalCluster(tmp_path, ["--rejoin"])
     cluster.prepare(3)

@@ -13,6 +13,7 @@ Later samples have more:
     encrypted/      from 0.5.0 on: a continuous backup of one write, for that key
     rejoin/         from 0.6.0 on: a cluster with `--rejoin`; see `make_rejoin`
     conflict/       from 0.7.0 on: members that must not start; see `make_conflict`
+    recipes/        from 0.9.0 on: a member with keyed jobs and a lock's reader
 
 From 0.5.0 on, `kvdb-cluster/` also has what `apply` and an interrupted recovery leave,
 from 0.6.0 on the token of its source and the list of lost members, and from 0.7.0 on
@@ -48,6 +49,7 @@ from tests.support.releases import (
 SAMPLES = Path(__file__).with_name("samples")
 WITH_ADMINISTRATOR = released_since("7054c41")
 WITH_ENCRYPTION = released_since("4ad2a2c")
+WITH_RECIPES = released_since("ab279a3")[1:]
 HOSTS = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
 LEARNER = 9
 REPLICAS = [7, 8]
@@ -130,6 +132,25 @@ for _ in range(2):
     aside.set_aside(aside._LocalFiles(), "kept")
     aside.label_copies(aside._LocalFiles(), "kept", "20270104")
 os.rename("kept/data.old-20270104-2", "kept/data.000000000000002a.rejoin-1")
+"""
+
+# The program ends without closing its client, which would release what it holds.
+LEAVE_RECIPES = """
+import os
+import sys
+
+from kvdb.client.sync import Client
+
+client = Client(sys.argv[1])
+reader = client.lock("/lock", ttl=10**8, shared=True)
+reader.acquire()
+queue = client.queue("/queue", ttl=2)
+queue.put("claimed", key="running")
+job = queue.claim()
+queue.put("put during the claim", key="running")
+queue.put("waiting", key="waiting")
+queue.put("without a key")
+os._exit(0)
 """
 
 
@@ -429,6 +450,19 @@ def make_rejoin(code, directory):
         log.unlink()
 
 
+def make_recipes(code, directory):
+    """Write `recipes/`, with the keys that the release's own Python client leaves."""
+    cluster = LocalCluster(directory, ["--data-dir", "recipes"])
+    cluster.prepare(1)
+    node = cluster.nodes[1]
+    node.tree = code
+    try:
+        cluster.start()
+        python_of(code, directory, "-c", LEAVE_RECIPES, node.url)
+    finally:
+        cluster.end()
+
+
 def make_conflict(code, directory):
     """
     Write `conflict/`, from a cluster whose majority was restored from snapshots:
@@ -520,6 +554,9 @@ def make(commit, directory):
     if protocol >= 10:
         names.append("conflict")
         make_conflict(code, directory / "conflict")
+    if commit in WITH_RECIPES:
+        names.append("recipes")
+        make_recipes(code, directory)
     key = new_key(directory / "identity").public
     if protocol >= 8:
         names.append("encrypted")

@@ -37,6 +37,7 @@ from tests.releases.samples import (
     SOURCE,
     WITH_ADMINISTRATOR,
     WITH_ENCRYPTION,
+    WITH_RECIPES,
     is_voter,
     large_revision_keys,
     read,
@@ -183,6 +184,30 @@ def check_conflict():
     assert b'"/only-here"' in exported
 
 
+def check_recipes(directory):
+    """Today's client knows the release's reader as one, and finds its jobs by key."""
+    cluster = LocalCluster(directory, ["--data-dir", "recipes"])
+    cluster.prepare(1)
+    node = cluster.nodes[1]
+    kvdbctl(f"readdress --data-dir recipes --cluster 1={node.peer_url}")
+    try:
+        cluster.start()
+        with Client([node.url], timeout=PATIENCE) as client:
+            assert not client.lock("/lock").acquire(timeout=0)
+            reader = client.lock("/lock", shared=True)
+            assert reader.acquire(timeout=0)
+            reader.release()
+            queue, done = client.queue("/queue"), []
+            queue.put("replaced", key="waiting")
+            while queue.count():
+                with queue.claim(timeout=PATIENCE) as job:
+                    done.append((job.value, job.attempt))
+    finally:
+        cluster.end()
+    values = (b"put during the claim", b"replaced", b"without a key")
+    assert sorted(done) == [(value, 1) for value in values]
+
+
 @pytest.mark.parametrize("commit", RELEASES)
 def test_the_directory(cluster, commit):
     node = cluster.nodes[1]
@@ -229,6 +254,8 @@ def test_the_directory(cluster, commit):
         check_rejoin(cluster.directory)
     if RELEASES[commit] >= 10:
         check_conflict()
+    if commit in WITH_RECIPES:
+        check_recipes(cluster.directory)
 
 
 def check_recipients(directory):
