@@ -82,7 +82,7 @@ class ClusterCalls:
         @param url: the URL at which other members reach the new one.
         @param learner: add a replica, which stays a learner until `promote_member`.
             This requires that no member runs kvdb 0.4.0 or earlier.
-        @raise Refused: the cluster refused the change; the text says why.
+        @raise Refused: the cluster refused the change; `reason` says why.
         """
         about = {"id": _member_id("node", node), "url": arguments.text("url", url)}
         target = "/_/members"
@@ -125,7 +125,7 @@ class ClusterCalls:
         starts.
 
         @raise NotFound: the member does not exist.
-        @raise Refused: the cluster refused the change; the text says why.
+        @raise Refused: the cluster refused the change; `reason` says why.
         """
         body = json.dumps({"url": arguments.text("url", url)}).encode()
         path = f"/_/members/{_member_id('node', node)}"

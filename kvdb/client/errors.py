@@ -142,7 +142,7 @@ class BadRequest(ClientError):
 
 
 class Refused(ClientError):
-    """The cluster refused the request in its current state; the text says why."""
+    """The cluster refused the request in its current state; `reason` says why."""
 
 
 class Unauthorized(ClientError):

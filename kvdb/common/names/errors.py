@@ -50,7 +50,7 @@ class ErrorName(StrEnum):
     MEMBER_NOT_FOUND = "member-not-found", "The cluster has no such member.", 404
     MEMBER_REMOVED = "member-removed", "The member was removed.", 404
     NO_V2_API = "no-v2-api", "The request is a write of etcd's v2 API.", 404
-    METHOD_NOT_ALLOWED = "method-not-allowed", "The path lacks the method.", 405
+    METHOD_NOT_ALLOWED = "method-not-allowed", "The path has no such method.", 405
     REQUEST_TIMEOUT = "request-timeout", "The request took too long to arrive.", 408
     CONFLICT = "conflict", "The request conflicts with the cluster's state.", 409
     NOT_UPGRADED = (
@@ -117,7 +117,7 @@ class ErrorName(StrEnum):
     UNHEALTHY = "unhealthy", "The member is not healthy.", 503
     STOPPING = "stopping", "The member is stopping.", 503
     NOT_CAUGHT_UP = "not-caught-up", "The learner cannot be promoted yet.", 503
-    WAITING_WRITES = "waiting-writes", "The member has too many writes to do.", 503
+    WAITING_WRITES = "waiting-writes", "Too many writes are already waiting.", 503
     OUTCOME_UNKNOWN = (
         "outcome-unknown",
         "The outcome is unknown.  Retry with the same `Idempotency-Key`.",
