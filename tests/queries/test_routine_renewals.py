@@ -1,12 +1,16 @@
 """Which renewals wait to share a commit, on simulated members."""
 
+from types import SimpleNamespace
+
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 
 from kvdb.client import Client
 from kvdb.common.api_limits import ROUTINE_WAIT_SECONDS
+from kvdb.etcd.calls import Caller
 from kvdb.etcd.messages import LeaseKeepAliveRequest
+from kvdb.etcd.services.leases import Leases
 from kvdb.queries import routine_renewals
 from kvdb.simulation.machine import CLIENT_PORT
 from kvdb.simulation.recipes.application import Application
@@ -160,6 +164,15 @@ def test_no_renewal_waits_soon_after_a_response(
     assert scene.waits(stream, 2) == waits
 
 
+def test_the_streams_of_one_connection_share_their_pause(scene):
+    leases = Leases(SimpleNamespace(database=scene.leader.node, clock=scene.reactor))
+    first, second, other = (
+        leases.keep_alive(None, Caller({"hasleader": "true"}, connection=number))._quiet
+        for number in (1, 1, 2)
+    )
+    assert first is second is not other
+
+
 def test_a_stream_keeps_its_order(scene):
     scene.grant(10, 4)
     stream = scene.stream()
@@ -172,7 +185,12 @@ def test_a_stream_keeps_its_order(scene):
 
 
 @pytest.mark.parametrize("others_ttl", [10, 600])
-def test_a_loop_over_many_lasting_streams_loses_no_lease(scene, others_ttl):
+@pytest.mark.parametrize("requires_leader", [False, True])
+def test_a_loop_over_many_lasting_streams_loses_no_lease(
+    scene, monkeypatch, others_ttl, requires_leader
+):
+    more = [(b"hasleader", b"true")] * requires_leader
+    monkeypatch.setattr(grpc_calls, "_HEADERS", grpc_calls._HEADERS + more)
     streams = [scene.stream() for _ in range(100)]
     scene.grant(*[others_ttl] * 99, 10)
     for _ in range(4):

@@ -62,8 +62,15 @@ client may renew many leases in a loop, each on its own stream, and await each r
 
 SESSION_QUIET_SECONDS: Final = 0.2
 """
-The same for a stream that requires a leader, as that of etcd's sessions does, and its
-own responses.  A timer sends the renewals of two sessions, usually 0.5 s apart.
+The same for the connection of a stream that requires a leader, as that of etcd's
+sessions does.  A timer sends the renewals of two sessions, usually 0.5 s apart.
+"""
+
+ROUTINE_AGE: Final = 0.2
+"""
+The share of its TTL that a lease must have used for its renewal to be routine.  Timers
+renew at a third.  An earlier renewal may be part of a loop that also has short leases,
+which would expire if the waits of the long ones added up.
 """
 
 
@@ -93,7 +100,7 @@ class Leases:
         lambda self: Renewals(self.backend.database, self.backend.clock),
         takes_self=True,
     )
-    _by_address: WeakValueDictionary[str, _Quiet] = Factory(WeakValueDictionary)
+    _by_client: WeakValueDictionary[str | int, _Quiet] = Factory(WeakValueDictionary)
 
     def services(self) -> Services:
         """
@@ -146,9 +153,11 @@ class Leases:
         if caller.deadline is not None:
             quiet = _Quiet()
         elif caller.requires_leader:
-            quiet = _Quiet(SESSION_QUIET_SECONDS)
+            # As a key, the connection itself would keep its streams' pause alive.
+            key = hash(caller.connection)
+            quiet = self._by_client.setdefault(key, _Quiet(SESSION_QUIET_SECONDS))
         else:
-            quiet = self._by_address.setdefault(caller.address, _Quiet(QUIET_SECONDS))
+            quiet = self._by_client.setdefault(caller.address, _Quiet(QUIET_SECONDS))
         return KeepAlive(
             self.backend,
             self._renewals,
@@ -259,7 +268,7 @@ class KeepAlive:
         self._renewals_in_flight += 1
         lease, routine = unsigned(message.ID), self._renewals.routine
         is_quiet = self._backend.clock.seconds() >= self._quiet.over_at
-        if is_quiet and self._has_responded and routine.can_wait(lease):
+        if is_quiet and self._has_responded and routine.can_wait(lease, ROUTINE_AGE):
             self._waiting += 1
             routine.wait().addCallback(self._go_on, lease).addErrback(self.failed)
             return
