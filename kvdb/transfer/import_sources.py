@@ -51,6 +51,9 @@ from kvdb.transfer.importer import Named
 from kvdb.transfer.key_source import KeySource, in_pages
 from kvdb.transfer.sorted_keys import sorted_keys
 
+MAX_COPY_SHARE: Final = 0.9
+"""The share of the free space for temporary files that a pipe's copy may take."""
+
 _SERVER: Final = re.compile(r"^(?!s3:|file:).*://|^[^/]*:[0-9]+/?$", re.IGNORECASE)
 """Matches `HOST:PORT`, and a URL that is not that of a continuous backup."""
 
@@ -135,6 +138,15 @@ def _directory_format(path: str, kind: Format | None) -> Format | None:
     return Format.BACKUP if has_only_backups(Path(path)) else Format.DIRECTORY
 
 
+def _longest_copy(directory: str, copied: int) -> float:
+    """The most bytes for a copy in `directory`, of which `copied` are there already."""
+    usage = shutil.disk_usage(directory)
+    if usage.total:
+        return MAX_COPY_SHARE * (usage.free + copied)
+    # ramfs and an unlimited tmpfs report no size.  They get that of a default tmpfs.
+    return MAX_COPY_SHARE * os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2
+
+
 def _spooled(
     stream: Readable, source: str, kind: Format | None, cleanup: ExitStack
 ) -> tuple[BinaryIO, str]:
@@ -145,7 +157,7 @@ def _spooled(
 
     The copy is cut short if its reader will refuse its format or its size anyway.
 
-    @raise Refused: the copy would take more than half of the free space.
+    @raise Refused: the copy would take more than `MAX_COPY_SHARE` of the free space.
     """
     file: BinaryIO
     try:
@@ -168,10 +180,10 @@ def _spooled(
                 f" {MAX_DOCUMENT_BYTES >> 20} MiB in memory",
                 hint="Import a regular file, or set TMPDIR to a writable directory.",
             )
-        if directory and file.tell() > shutil.disk_usage(directory).free:
+        if directory and file.tell() > _longest_copy(directory, file.tell()):
             raise Refused(
-                f"the input has more than {file.tell() >> 20} MiB, which is half of the"
-                f" free space in {printable(directory)}",
+                f"the input has more than {file.tell() >> 20} MiB, which is"
+                f" {MAX_COPY_SHARE:.0%} of the free space in {printable(directory)}",
                 hint="Import a regular file, or set TMPDIR to a larger disk.",
             )
         data = stream.read(DETECTION_BYTES)

@@ -33,16 +33,30 @@ def test_the_copy_ends_at_the_limit_of_its_format(kind):
 
 @pytest.mark.parametrize(
     ("data", "text", "most"),
-    [(b'{"key": "a"}\n', "half of the free", 5), (b"y", "not recog", 1)],
+    [(b'{"key": "a"}\n', "90% of the free", 7.5), (b"y", "not recog", 1)],
 )
 def test_no_other_input_fills_the_disk(monkeypatch, data, text, most):
     pipe = BytesIO(data * (10 * MIB // len(data)))
     monkeypatch.setattr(
-        shutil, "disk_usage", lambda _: SimpleNamespace(free=8 * MIB - pipe.tell())
+        shutil,
+        "disk_usage",
+        lambda _: SimpleNamespace(total=8 * MIB, free=8 * MIB - pipe.tell()),
     )
     with ExitStack() as cleanup, pytest.raises(Refused, match=text):
         find_stored("-", None, pipe, cleanup)
     assert pipe.tell() < most * MIB
+
+
+@pytest.mark.parametrize("size", [4 * MIB, 0])
+def test_a_pipe_that_fits_is_copied_also_if_the_disk_reports_no_size(monkeypatch, size):
+    pipe = BytesIO(b'{"key": "a"}\n' * (MIB // 4))
+    monkeypatch.setattr(
+        shutil,
+        "disk_usage",
+        lambda _: SimpleNamespace(total=size, free=max(size - pipe.tell(), 0)),
+    )
+    with ExitStack() as cleanup:
+        assert find_stored("-", None, pipe, cleanup).file.read() == pipe.getvalue()
 
 
 @pytest.mark.slow
