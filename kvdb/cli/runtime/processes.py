@@ -30,7 +30,7 @@ from typing import Any, Final, Protocol
 from attrs import define, field
 from twisted.internet.defer import Deferred
 
-from kvdb.cli.runtime.signals import PASSED_SIGNALS
+from kvdb.cli.runtime.signals import PASSED_SIGNALS, USER_SIGNALS, restore_handlers
 from kvdb.cli.runtime.wrapping import inherited_environment
 from kvdb.common.portable import process_states
 
@@ -227,7 +227,9 @@ class ChildProcess:
 
     def _take_signals(self) -> None:
         for number in PASSED_SIGNALS:
-            self._handlers[number] = signal.signal(number, self._tell)
+            # A preloaded library, such as a profiler, keeps the signals it handles.
+            if number in USER_SIGNALS or signal.getsignal(number) is not None:
+                self._handlers[number] = signal.signal(number, self._tell)
         for number in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
             self._handlers[number] = signal.signal(number, signal.SIG_IGN)
         for number in (signal.SIGHUP, signal.SIGQUIT):
@@ -277,8 +279,7 @@ class ChildProcess:
         self._guard.kill()
         self._guard.communicate()
         _move_terminal(self._process.pid, os.getpgrp())
-        for number, handler in self._handlers.items():
-            signal.signal(number, handler)
+        restore_handlers(self._handlers)
         self.ended.callback(status if status >= 0 else SIGNALLED - status)
 
     def _status(self) -> int | None:

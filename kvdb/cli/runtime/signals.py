@@ -7,7 +7,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -63,8 +63,14 @@ def exiting_at_signals() -> Iterator[None]:
     try:
         yield
     finally:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
+        restore_handlers(handlers)
+
+
+def restore_handlers(handlers: Mapping[Any, Any]) -> None:
+    """Install the former `handlers` of signals again, as far as Python can."""
+    for number, handler in handlers.items():
+        # None stands for a handler that a library has installed outside Python.
+        signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
 
 def status_of(number: int) -> int:

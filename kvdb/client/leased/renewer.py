@@ -23,7 +23,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from kvdb.client.errors import ClientError, LeaseLost, NotFound
+from kvdb.client.errors import ClientError, Forbidden, LeaseLost, NotFound, Unauthorized
 from kvdb.client.logs import logger
 
 RENEWALS: Final = 3
@@ -130,8 +130,9 @@ class Renewer:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether the lease is lost although no member has said that it has ended."""
-        return not self.may_exist and not isinstance(self._error, NotFound)
+        """Whether the lease is lost although no member has refused its renewal."""
+        is_refused = isinstance(self._error, NotFound | Forbidden | Unauthorized)
+        return not (self.may_exist or is_refused)
 
     def cause_of_expiry(self) -> str:
         """Return a clause that says why the renewals of a lost lease have failed."""

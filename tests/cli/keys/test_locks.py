@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
+from kvdb.client import Forbidden
 from tests.support.shell import Shell
 
 
@@ -45,4 +46,14 @@ def test_a_contender_that_has_never_queued_fails_in_an_outage(shell):
     for member in shell.cluster.members.values():
         member.stop()
     assert shell.run("lock", "/l", "--", "true")[0] not in (0, 42)
+    assert "queueing again" not in shell.error
+
+
+def test_a_standby_that_may_no_longer_renew_exits(shell, monkeypatch):
+    def refuse(_):
+        raise Forbidden("the right is revoked")
+
+    shell.cluster.run(shell.cluster.client().lock("/long", ttl=600).acquire())
+    monkeypatch.setattr("kvdb.client.lease_calls.ttl_in", refuse)
+    assert shell.run("lock", "--wait", "100", "/long", "--", "true")[0] == 1
     assert "queueing again" not in shell.error

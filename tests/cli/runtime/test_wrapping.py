@@ -3,6 +3,7 @@
 import json
 import os
 import resource
+import shutil
 import signal
 import subprocess
 import sys
@@ -108,6 +109,32 @@ def test_the_exit_status_arrives_although_the_caller_ignores_children(kvdb_membe
         check=False,
     )
     assert done.returncode == 42
+
+
+PROFILER = """
+#include <signal.h>
+static void tick(int number) {}
+__attribute__((constructor)) static void start(void) {
+    signal(SIGPROF, tick);
+    signal(SIGQUIT, tick);
+}
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("cc"), reason="no C compiler is installed")
+def test_a_preloaded_library_may_handle_signals(kvdb_member, tmp_path):
+    library = tmp_path / "profiler.so"
+    build = ["cc", "-shared", "-fPIC", "-xc", "-", "-o", library]
+    subprocess.run(build, input=PROFILER, text=True, check=True)
+    done = subprocess.run(
+        [KVDBCTL, "lock", "/l", "--", "sh", "-c", "exit 42"],
+        env={**os.environ, "KVDB_ENDPOINTS": kvdb_member.url, "LD_PRELOAD": library},
+        capture_output=True,
+        timeout=PATIENCE,
+        check=False,
+    )
+    assert (done.returncode, done.stderr) == (42, b"")
 
 
 @pytest.mark.parametrize(

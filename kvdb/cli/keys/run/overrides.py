@@ -3,7 +3,8 @@ Decides which value a variable gets if several sources set it.
 
 Rule: names that differ only in case are spellings of one setting, and all get the value
 of the last source that has any of them.  Some programs ignore the case of names, and
-would otherwise use a value that the operator has overridden.
+would otherwise use a value that the operator has overridden.  An inherited variable
+counts only if a key sets that very spelling: a shell's `port` is no override of `PORT`.
 """
 
 from __future__ import annotations

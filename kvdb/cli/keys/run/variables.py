@@ -75,7 +75,7 @@ async def read_variables(
     if not stored:
         raise NotFound(
             f"no key begins with {' or '.join(map(escaped, prefixes))}",
-            hint="Check the prefix of --env. Folders do not count.",
+            hint="Check the prefix of --env. Its own folder does not count.",
         )
     if empty := set(prefixes) - stored.keys():
         session.note(f"no key begins with {' or '.join(map(escaped, sorted(empty)))}")
@@ -96,7 +96,9 @@ def _without_inherited(session: Session, variables: dict[str, str]) -> dict[str,
     """Let the inherited variables win over `variables`, and name those that do."""
     inherited = inherited_environment()
     overrides = {
-        name: text for name, text in inherited.items() if is_deliberate(name, text)
+        name: text
+        for name, text in inherited.items()
+        if name in variables and is_deliberate(name, text)
     }
     new = {name: text for name, text in variables.items() if name not in inherited}
     replaced = other_spellings(new, overrides)
@@ -110,14 +112,18 @@ def _without_inherited(session: Session, variables: dict[str, str]) -> dict[str,
 async def _read_prefixes(
     session: Session, prefixes: Sequence[bytes], stale: bool
 ) -> dict[bytes, dict[str, str]]:
-    """Return the variables of each of `prefixes` that sets any."""
+    """Return the variables of each of `prefixes` that has a key."""
     stored: dict[bytes, dict[str, str]] = {}
     sources: dict[tuple[bytes, bytes], bytes] = {}  # keys, by prefix and name
     total_bytes = 0
     with stale_reads(session, stale):
         async for prefix, key, value in _records(session, prefixes, stale):
             if key.endswith(b"/") and not value:
-                continue  # a folder, as Consul stores it
+                # A folder, as Consul stores it, sets nothing.  One below the prefix
+                # shows that the prefix is in use.
+                if key.removeprefix(prefix).strip(b"/"):
+                    stored.setdefault(prefix, {})
+                continue
             names = variable_names(key.removeprefix(prefix))
             total_bytes += len(names) * _validated_size(key, names[0], value)
             if total_bytes > MAX_ENVIRONMENT_BYTES:

@@ -176,7 +176,8 @@ def test_only_the_first_write_replaces_the_key_of_another(shell, monkeypatch):
     [
         ("/a/db=1", "DB=2", "DB=2 db=2"),
         ("/a/db=1", "db=", "DB= db="),
-        ("/a/DB=1", "db=2", "DB=2 db=2"),
+        ("/a/DB=1", "db=2", "DB=1 db=2"),
+        ("/a/db/=", "", ""),
         ("/a/db=1", "DB=2 db=3", "DB=2 db=3"),
         ("/a/d_b=1 /b/d-b=2", "", "D_B=2 d_b=2"),
         ("/a/Db=1 /b/db=2", "", "DB=2 Db=2 db=2"),
@@ -197,7 +198,8 @@ def test_all_spellings_get_the_winning_value(
 
     monkeypatch.setattr(variables, "inherited_environment", lambda: pairs(inherited))
     put(shell, pairs(stored))
-    _, given = run(shell, "--env /a/ --env /b/")
+    status, given = run(shell, "--env /a/ --env /b/")
+    assert status == 42
     assert pairs(inherited) | given == pairs(expected)
     for name, value in given.items():
         if value in pairs(inherited).values():
