@@ -42,7 +42,7 @@ class ClientError(Exception):
         release 0.8.0 or earlier, it may be empty or less specific.
     """
 
-    reason = ""  # for the pickles of earlier releases
+    reason = ""
 
     def __init__(
         self,
@@ -57,7 +57,8 @@ class ClientError(Exception):
         self.endpoint = endpoint
         self.hint = " ".join(hint.split())
         self.status = status
-        self.reason = str(reason)
+        if reason:  # a program's subclass may have its own attribute of this name
+            self.reason = str(reason)
 
     def __reduce__(self) -> tuple[Any, ...]:
         # By default, `pickle` and `copy` call the constructor with `args` alone, which
@@ -81,7 +82,8 @@ class NotFound(ClientError):
 
     def name_key(self, key: bytes) -> None:
         """Add the requested key to this error, if the key is what is missing."""
-        if self.reason == ErrorName.KEY_NOT_FOUND:
+        is_made_by_program = not self.reason and self.args == (KEY_NOT_FOUND,)
+        if self.reason == ErrorName.KEY_NOT_FOUND or is_made_by_program:
             self.key = key
             text = key.decode(errors="surrogateescape")
             self.args = (f"{KEY_NOT_FOUND}: {text!r}",)

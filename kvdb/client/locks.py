@@ -95,6 +95,10 @@ def without_mark(record: KeyValue[bytes]) -> KeyValue[bytes]:
     return evolve(record, value=record.value.removeprefix(mark))
 
 
+class _NotAcquired(LeaseLost, RuntimeError):
+    """Programs for release 0.7.0 catch the first base, and for 0.8.0 the second."""
+
+
 class Lock:
     """
     A lock, or the leadership in an election, held during an `async with` block, or
@@ -328,7 +332,7 @@ class Lock:
         if not self._has_contended:
             raise RuntimeError(self._not_held())
         if not (self.key and self.lease.id):  # a single attempt has found it taken
-            raise LeaseLost(self._not_held())
+            raise _NotAcquired(self._not_held())
         value = self._mark(self.lease.id) + arguments.value_bytes(value)
         done = await self._client.txn(
             [

@@ -30,7 +30,8 @@ class DatabaseError(Exception):
         super().__init__(detail)
         self.hint = hint
         self.limit = limit
-        self.reason = reason or self.reason
+        if reason:  # a program's subclass may have its own attribute of this name
+            self.reason = reason
 
     def again(self) -> Self:
         """
@@ -38,7 +39,9 @@ class DatabaseError(Exception):
         exception, because an exception keeps its traceback.
         """
         error = type(self)(str(self), self.hint)
-        error.limit, error.reason = self.limit, self.reason
+        error.limit = self.limit
+        if error.reason != self.reason:
+            error.reason = self.reason
         return error
 
 

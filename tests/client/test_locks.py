@@ -322,5 +322,6 @@ def test_proclaim_after_a_failed_single_attempt_reports_a_loss(has_held):
         cluster.run(loser.release())
     cluster.run(leader.acquire())
     assert not cluster.run(loser.acquire(timeout=0))
-    with pytest.raises(LeaseLost):
+    with pytest.raises(LeaseLost) as raised:
         cluster.run(loser.proclaim("x"))
+    assert isinstance(raised.value, RuntimeError), "which release 0.8.0 raised"

@@ -28,6 +28,7 @@ def test_an_error_keeps_its_text_and_attributes(kind):
     error = kind(errors.KEY_NOT_FOUND, *more, endpoint="e", hint="h", status=400)
     if kind is NotFound:
         error.name_key(b"/a")
+        assert error.key == b"/a"
     for other in copies(error):
         assert (type(other), str(other), vars(other)) == (kind, str(error), vars(error))
 

@@ -13,7 +13,9 @@ from twisted.internet import reactor
 
 from kvdb.backup.storage.destination import open_storage
 from kvdb.backup.writer import Writer
+from kvdb.client import ClientError
 from kvdb.client.network.exchange import HTTPRequest
+from kvdb.database import DatabaseError
 from kvdb.node.backup.destination import BackupFailed
 from kvdb.offline.restore import NewCluster
 from kvdb.store.commands import Put
@@ -145,3 +147,11 @@ def test_only_a_single_authorization_header_is_split_off():
 def test_an_empty_list_of_free_pages():
     page = former("bolt.pages.free_list_page")(2)
     assert page == (b"\x02" + bytes(7) + b"\x10").ljust(4096, b"\0")
+
+
+@pytest.mark.parametrize("base", [ClientError, DatabaseError])
+def test_a_subclass_of_an_error_may_have_its_own_reason(base):
+    class Own(base):
+        reason = property(lambda _: "its own")
+
+    assert Own("failed").reason == "its own"
