@@ -54,6 +54,6 @@ def test_a_standby_that_may_no_longer_renew_exits(shell, monkeypatch):
         raise Forbidden("the right is revoked")
 
     shell.cluster.run(shell.cluster.client().lock("/long", ttl=600).acquire())
-    monkeypatch.setattr("kvdb.client.lease_calls.ttl_in", refuse)
+    monkeypatch.setattr("kvdb.client.leased.renewal_calls.ttl_in", refuse)
     assert shell.run("lock", "--wait", "100", "/long", "--", "true")[0] == 1
     assert "queueing again" not in shell.error
