@@ -53,19 +53,15 @@ class RoutineRenewals:
     _timed_since: float = math.inf
     _was_slow: bool = False
 
-    def can_wait(self, lease_id: int, min_age: float = 0.0) -> bool:
-        """
-        Whether a routine renewal of a lease may wait now.
-
-        @param min_age: the share of its TTL that the lease must have used.
-        """
+    def can_wait(self, lease_id: int) -> bool:
+        """Whether a routine renewal of a lease may wait now."""
         database = self._database
         lease = database.store.leases.by_id.get(lease_id)
         if lease is None or lease.ttl < SHORTEST_ROUTINE_TTL:
             return False
-        age = 1 - (database.seconds_left(lease_id) or 0.0) / lease.ttl
+        left = (database.seconds_left(lease_id) or 0.0) / lease.ttl
         is_slow = self._was_slow or self._is_overdue()
-        return min_age <= age < 0.5 and not is_slow and database.may_delay_renewals()
+        return left > 0.5 and not is_slow and database.may_delay_renewals()
 
     def wait(self) -> Deferred[None]:
         """Return a Deferred that fires when the waiting renewals go on, in order."""

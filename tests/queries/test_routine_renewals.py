@@ -200,6 +200,18 @@ def test_a_loop_over_many_lasting_streams_loses_no_lease(
     assert len(scene.leader.node.store.leases.by_id) == 100
 
 
+def test_the_waits_of_leases_that_are_due_together_do_not_add_up(scene, monkeypatch):
+    headers = [*grpc_calls._HEADERS, (b"hasleader", b"true")]
+    monkeypatch.setattr(grpc_calls, "_HEADERS", headers)
+    streams = dict(enumerate((scene.stream() for _ in range(40)), 1))
+    scene.grant(*[60] * 40)
+    waits = []
+    for _ in range(4):
+        waits.append(sum(scene.waits(one, lease) for lease, one in streams.items()))
+        scene.run(19.6)
+    assert 0 < max(waits) <= 6
+
+
 def test_the_waits_of_one_client_take_few_connections(scene):
     client = Client(
         scene.reactor, [f"http://{scene.leader.reactor.host}:{CLIENT_PORT}"]

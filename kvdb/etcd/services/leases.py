@@ -66,11 +66,11 @@ The same for the connection of a stream that requires a leader, as that of etcd'
 sessions does.  A timer sends the renewals of two sessions, usually 0.5 s apart.
 """
 
-ROUTINE_AGE: Final = 0.2
+SESSION_LATENESS: Final = (-0.25, 1.0)
 """
-The share of its TTL that a lease must have used for its renewal to be routine.  Timers
-renew at a third.  An earlier renewal may be part of a loop that also has short leases,
-which would expire if the waits of the long ones added up.
+The range of seconds, from a third of the TTL, in which a session's timer renews.  Only
+then is a renewal routine on a stream that requires a leader.  So a loop over many
+connections stops waiting once it is late, before its shortest lease expires.
 """
 
 
@@ -268,13 +268,22 @@ class KeepAlive:
         self._renewals_in_flight += 1
         lease, routine = unsigned(message.ID), self._renewals.routine
         is_quiet = self._backend.clock.seconds() >= self._quiet.over_at
-        if is_quiet and self._has_responded and routine.can_wait(lease, ROUTINE_AGE):
+        can_wait = is_quiet and self._has_responded and routine.can_wait(lease)
+        if can_wait and (not self._caller.requires_leader or self._is_on_time(lease)):
             self._waiting += 1
             routine.wait().addCallback(self._go_on, lease).addErrback(self.failed)
             return
         if self._waiting:
             routine.release()  # this keeps the stream's order
         self._renew(lease)
+
+    def _is_on_time(self, lease: int) -> bool:
+        """Whether the timer of a session would renew this existing lease now."""
+        database = self._backend.database
+        ttl = database.store.leases.by_id[lease].ttl
+        age = ttl - (database.seconds_left(lease) or 0.0)
+        earliest, latest = SESSION_LATENESS
+        return earliest <= age - ttl / 3 <= latest
 
     def _go_on(self, _: None, lease: int) -> None:
         self._waiting -= 1
