@@ -26,5 +26,6 @@ def main() -> NoReturn:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     from kvdb.cli.main import main as run
 
-    signal.signal(signal.SIGINT, found)
+    if found is signal.default_int_handler:
+        signal.signal(signal.SIGINT, found)
     run()

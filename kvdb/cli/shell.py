@@ -31,6 +31,7 @@ from click.shell_completion import ShellComplete
 
 from kvdb.cli.runtime.console import DONE, INTERRUPTED, NAME, USAGE, note
 from kvdb.cli.runtime.options import Command
+from kvdb.cli.runtime.signals import restore_handlers
 from kvdb.cli.shell_syntax import (
     InvalidCommand,
     ReadLine,
@@ -128,7 +129,7 @@ def _run(main: Callable[[], object], words: Sequence[str], on_terminal: bool) ->
             _become(main, words, on_terminal)
         _, ended = os.waitpid(process, 0)
     finally:
-        signal.signal(signal.SIGINT, before)
+        restore_handlers({signal.SIGINT: before})
     status = os.waitstatus_to_exitcode(ended)
     return status if status >= 0 else 128 - status
 

@@ -46,7 +46,7 @@ from kvdb.cli.runtime.console import (
     note_json,
 )
 from kvdb.cli.runtime.progress import label_column
-from kvdb.cli.runtime.signals import status_of
+from kvdb.cli.runtime.signals import restore_handlers, status_of
 from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.common.escaping import json_escape, printable
 from kvdb.deploy.errors import DeployError
@@ -152,8 +152,7 @@ def _in_order() -> Iterator[None]:
     try:
         yield
     finally:
-        for one, handler in before.items():
-            signal.signal(one, handler)
+        restore_handlers(before)
 
 
 def _why(error: OSError) -> str:

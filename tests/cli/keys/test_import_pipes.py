@@ -35,12 +35,14 @@ def test_the_copy_ends_at_the_limit_of_its_format(kind):
     ("data", "text", "most"),
     [(b'{"key": "a"}\n', "90% of the free", 7.5), (b"y", "not recog", 1)],
 )
-def test_no_other_input_fills_the_disk(monkeypatch, data, text, most):
+@pytest.mark.parametrize("size", [8 * MIB, 0])
+def test_no_other_input_fills_the_disk(monkeypatch, data, text, most, size):
+    monkeypatch.setattr(os, "sysconf", lambda _: 4096)  # 16 MiB of memory
     pipe = BytesIO(data * (10 * MIB // len(data)))
     monkeypatch.setattr(
         shutil,
         "disk_usage",
-        lambda _: SimpleNamespace(total=8 * MIB, free=8 * MIB - pipe.tell()),
+        lambda _: SimpleNamespace(total=size, free=size - pipe.tell()),
     )
     with ExitStack() as cleanup, pytest.raises(Refused, match=text):
         find_stored("-", None, pipe, cleanup)

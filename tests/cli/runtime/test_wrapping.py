@@ -116,7 +116,8 @@ PROFILER = """
 static void tick(int number) {}
 __attribute__((constructor)) static void start(void) {
     signal(SIGPROF, tick);
-    signal(SIGQUIT, tick);
+    signal(SIGUSR1, tick);
+    signal(SIGINT, tick);
 }
 """
 

@@ -95,17 +95,22 @@ def _described(replaced: dict[str, str]) -> list[str]:
 def _without_inherited(session: Session, variables: dict[str, str]) -> dict[str, str]:
     """Let the inherited variables win over `variables`, and name those that do."""
     inherited = inherited_environment()
-    overrides = {
-        name: text
-        for name, text in inherited.items()
-        if name in variables and is_deliberate(name, text)
+    deliberate = {
+        name: text for name, text in inherited.items() if is_deliberate(name, text)
     }
+    overrides = {name: text for name, text in deliberate.items() if name in variables}
     new = {name: text for name, text in variables.items() if name not in inherited}
     replaced = other_spellings(new, overrides)
     names = sorted(variables.keys() - new.keys())
     names += _described(replaced)
     if names:
         session.note(f"already set, so not taken from kvdb: {', '.join(names)}")
+    for name, other in sorted(other_spellings(new, deliberate).items()):
+        if name not in replaced:
+            session.note(
+                f"{name} is taken from kvdb although {other} is set:"
+                f" set {name} to override it"
+            )
     return new | {name: overrides[other] for name, other in replaced.items()}
 
 

@@ -200,6 +200,7 @@ def test_all_spellings_get_the_winning_value(
     put(shell, pairs(stored))
     status, given = run(shell, "--env /a/ --env /b/")
     assert status == 42
+    assert ("although db is set" in shell.error) == (expected == "DB=1 db=2")
     assert pairs(inherited) | given == pairs(expected)
     for name, value in given.items():
         if value in pairs(inherited).values():
