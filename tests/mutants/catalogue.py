@@ -1262,7 +1262,7 @@ MUTANTS: Final = (
         "        if entry.index <= self.last_index():\n"
         "            return\n"
         "        self._note(",
-        seed=16,
+        seed=4,
     ),
     Mutant(
         "two segments are preallocated at once",
@@ -1283,7 +1283,7 @@ MUTANTS: Final = (
         "wal/journal.py",
         "        if lost or self._is_recorded_durable(place, position):\n",
         "        if lost or bad:\n",
-        seed=16,
+        seed=22,
     ),
     Mutant(
         "corruption is treated as a torn end",
@@ -1297,7 +1297,7 @@ MUTANTS: Final = (
         "wal/records.py",
         "        if crc32c(encoded[HEAD.size :]) != checksum:\n",
         "        if checksum < 0:\n",
-        seed=28,
+        seed=12,
     ),
     Mutant(
         "the log is compacted before the store is flushed",
@@ -1724,7 +1724,7 @@ MUTANTS: Final = (
         "http/responses.py",
         "    (OutcomeUnknown, 504),\n",
         "    (OutcomeUnknown, 503),\n",
-        seed=3,
+        seed=42,
     ),
     # Performance.
     Mutant(
