@@ -10,11 +10,14 @@ import gc
 import os
 import re
 import signal
+import sys
+import warnings
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any, Final, Literal
 
 import pytest
+from hypothesis import given, strategies
 from twisted.internet import reactor
 from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogPublisher
 from zope.interface import provider
@@ -147,6 +150,18 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if getattr(getattr(item, "obj", None), "is_hypothesis_test", False):
             item.add_marker(pytest.mark.no_cover)
     items.sort(key=lambda item: item.path.name not in LONGEST)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def first_use_of_hypothesis() -> None:
+    """
+    On Python 3.14, Hypothesis wrongly warns about its own random source at its first
+    use.  No filter can hide that in a test, because trial's `TestCase` overrides them.
+    """
+    if sys.version_info >= (3, 14):
+        with warnings.catch_warnings():
+            warnings.filterwarnings("ignore", "It looks like `register_random`")
+            given(strategies.none())(lambda _: None)()
 
 
 @pytest.fixture(scope="session")
