@@ -1,5 +1,6 @@
 """Which renewals wait to share a commit, on simulated members."""
 
+from itertools import cycle
 from types import SimpleNamespace
 
 import pytest
@@ -20,6 +21,9 @@ from kvdb.store.commands import GrantLease
 from tests.simulation.stable import cluster_of
 
 ROUTINE = {"X-Kvdb-Routine": "true"}
+REQUIRES_LEADER = {"hasleader": "true"}
+GO_CLIENT = {"client-api-version": "3.5"}
+SESSION = REQUIRES_LEADER | GO_CLIENT
 
 
 class Stream(grpc_calls.GrpcConnection):
@@ -29,10 +33,10 @@ class Stream(grpc_calls.GrpcConnection):
 
 
 class Scene:
-    """Three members, and the responses to all requests in the order of arrival."""
+    """A cluster, and the responses to all requests in the order of arrival."""
 
-    def __init__(self):
-        self.cluster, self.leader = cluster_of(1, 3)
+    def __init__(self, members=3):
+        self.cluster, self.leader = cluster_of(1, members)
         self.reactor = Application(self.cluster, 1).reactor
         self.responses = []
 
@@ -53,8 +57,8 @@ class Scene:
     def _told(self, response):
         self.responses.append(response)
 
-    def stream(self, timeout=0):
-        stream = self.connect(Stream)
+    def stream(self, timeout=0, machine=None):
+        stream = self.connect(Stream, machine)
         stream.begin("etcdserverpb.Lease/LeaseKeepAlive", timeout)
         return stream
 
@@ -85,6 +89,13 @@ class Scene:
 @pytest.fixture
 def scene():
     return Scene()
+
+
+@pytest.fixture
+def metadata(request, monkeypatch):
+    """Make all gRPC calls send the metadata that is this fixture's parameter."""
+    more = [(name.encode(), text.encode()) for name, text in request.param.items()]
+    monkeypatch.setattr(grpc_calls, "_HEADERS", grpc_calls._HEADERS + more)
 
 
 @pytest.mark.parametrize(
@@ -138,7 +149,10 @@ def test_the_waiting_renewals_are_bounded(scene, monkeypatch):
 
 
 @pytest.mark.parametrize("timeout", [0, 60])
-def test_a_stream_waits_after_its_first_renewal_without_a_deadline(scene, timeout):
+@pytest.mark.parametrize("metadata", [SESSION], indirect=True)
+def test_a_stream_without_a_deadline_waits_after_its_first_renewal(
+    scene, metadata, timeout
+):
     scene.grant(10)
     stream = scene.stream(timeout)
     scene.run(3)
@@ -148,15 +162,18 @@ def test_a_stream_waits_after_its_first_renewal_without_a_deadline(scene, timeou
 
 
 @pytest.mark.parametrize(
-    ("is_session", "pause", "waits"),
-    [(False, 0.9, False), (False, 1.1, True), (True, 0.1, False), (True, 0.3, True)],
+    ("metadata", "pause", "waits"),
+    [
+        ({}, 3, False),
+        (REQUIRES_LEADER, 3, False),
+        (GO_CLIENT, 3, False),
+        (SESSION, 0.1, False),
+        (SESSION, 0.3, True),
+    ],
+    indirect=["metadata"],
 )
-def test_no_renewal_waits_soon_after_a_response(
-    scene, monkeypatch, is_session, pause, waits
-):
-    more = [(b"hasleader", b"true")] * is_session
-    monkeypatch.setattr(grpc_calls, "_HEADERS", grpc_calls._HEADERS + more)
-    scene.grant(10, 10)
+def test_only_a_session_waits_and_only_after_a_pause(scene, metadata, pause, waits):
+    scene.grant(20, 20)
     scene.run(3)
     stream = scene.stream()
     assert not scene.waits(stream, 1)
@@ -167,13 +184,14 @@ def test_no_renewal_waits_soon_after_a_response(
 def test_the_streams_of_one_connection_share_their_pause(scene):
     leases = Leases(SimpleNamespace(database=scene.leader.node, clock=scene.reactor))
     first, second, other = (
-        leases.keep_alive(None, Caller({"hasleader": "true"}, connection=number))._quiet
+        leases.keep_alive(None, Caller(SESSION, connection=number))._quiet
         for number in (1, 1, 2)
     )
     assert first is second is not other
 
 
-def test_a_stream_keeps_its_order(scene):
+@pytest.mark.parametrize("metadata", [SESSION], indirect=True)
+def test_a_stream_keeps_its_order(scene, metadata):
     scene.grant(10, 4)
     stream = scene.stream()
     scene.waits(stream)
@@ -184,32 +202,25 @@ def test_a_stream_keeps_its_order(scene):
     assert [one.ID for one in scene.responses] == [1, 1, 2]
 
 
-@pytest.mark.parametrize("others_ttl", [10, 600])
-@pytest.mark.parametrize("requires_leader", [False, True])
-def test_a_loop_over_many_lasting_streams_loses_no_lease(
-    scene, monkeypatch, others_ttl, requires_leader
-):
-    more = [(b"hasleader", b"true")] * requires_leader
-    monkeypatch.setattr(grpc_calls, "_HEADERS", grpc_calls._HEADERS + more)
-    streams = [scene.stream() for _ in range(100)]
-    scene.grant(*[others_ttl] * 99, 10)
-    for _ in range(4):
-        for lease, stream in enumerate(streams, 1):
-            scene.waits(stream, lease)
-        scene.run(2.5)
-    assert len(scene.leader.node.store.leases.by_id) == 100
-
-
-def test_the_waits_of_leases_that_are_due_together_do_not_add_up(scene, monkeypatch):
-    headers = [*grpc_calls._HEADERS, (b"hasleader", b"true")]
-    monkeypatch.setattr(grpc_calls, "_HEADERS", headers)
-    streams = dict(enumerate((scene.stream() for _ in range(40)), 1))
-    scene.grant(*[60] * 40)
-    waits = []
-    for _ in range(4):
-        waits.append(sum(scene.waits(one, lease) for lease, one in streams.items()))
-        scene.run(19.6)
-    assert 0 < max(waits) <= 6
+@pytest.mark.slow
+@pytest.mark.parametrize("members", [3, 7])
+@pytest.mark.parametrize("metadata", [{}, REQUIRES_LEADER], indirect=True)
+def test_a_loop_that_renews_what_is_due_keeps_a_short_lease(metadata, members):
+    """The streams go to the members in turn, as a proxy distributes them."""
+    scene = Scene(members)
+    ttls = dict(enumerate([15] * 20 + [2], 1))
+    machines = cycle(scene.cluster.machines.values())
+    streams = {lease: scene.stream(machine=next(machines)) for lease in ttls}
+    scene.grant(*ttls.values())
+    timeline, due = scene.cluster.timeline, dict.fromkeys(ttls, 0)
+    end = timeline.now + 30
+    while timeline.now < end:
+        for lease, stream in streams.items():
+            if due[lease] <= timeline.now:
+                scene.waits(stream, lease)
+                due[lease] = timeline.now + ttls[lease] / 3
+        scene.run(0.1)
+    assert len(scene.leader.node.store.leases.by_id) == len(ttls)
 
 
 def test_the_waits_of_one_client_take_few_connections(scene):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -54,36 +53,35 @@ The shortest time to live of a lease, in seconds.  A shorter one is extended to 
 value, because a lease must survive the election of a leader.
 """
 
-QUIET_SECONDS: Final = 1.0
+QUIET_SECONDS: Final = 0.2
 """
-A renewal is not routine within this time after a response to its client's address.  The
-client may renew many leases in a loop, each on its own stream, and await each response.
-"""
-
-SESSION_QUIET_SECONDS: Final = 0.2
-"""
-The same for the connection of a stream that requires a leader, as that of etcd's
-sessions does.  A timer sends the renewals of two sessions, usually 0.5 s apart.
-"""
-
-SESSION_LATENESS: Final = (-0.25, 1.0)
-"""
-The range of seconds, from a third of the TTL, in which a session's timer renews.  Only
-then is a renewal routine on a stream that requires a leader.  So a loop over many
-connections stops waiting once it is late, before its shortest lease expires.
+A renewal is not routine within this time after a response on its connection, because a
+program can also use the connection of etcd's client to renew leases in a loop of its
+own.  The client's timer sends the renewals of two sessions 0.5 s apart.
 """
 
 
 @define(eq=False)
 class _Quiet:
     """
-    The pause before a routine renewal.
+    The pause before a routine renewal, which the streams of a connection share.
 
-    @ivar over_at: the time of the last response, plus `seconds`.
+    @ivar over_at: the time of the last response, plus `QUIET_SECONDS`.
     """
 
-    seconds: float = math.inf
-    over_at: float = math.inf
+    over_at: float = 0.0
+
+
+def _renews_in_background(caller: Caller) -> bool:
+    """
+    Whether `caller` has opened the keep-alive stream of etcd's client for Go, on which
+    a timer sends renewals without awaiting their responses.
+
+    Any other client may renew its leases in turn.  Waits would then add up until its
+    shortest lease expires, and no member can see such a loop if it spans connections.
+    """
+    is_go_client = "client-api-version" in caller.metadata
+    return is_go_client and caller.requires_leader and caller.deadline is None
 
 
 @define(slots=True, eq=False)
@@ -100,7 +98,7 @@ class Leases:
         lambda self: Renewals(self.backend.database, self.backend.clock),
         takes_self=True,
     )
-    _by_client: WeakValueDictionary[str | int, _Quiet] = Factory(WeakValueDictionary)
+    _by_connection: WeakValueDictionary[int, _Quiet] = Factory(WeakValueDictionary)
 
     def services(self) -> Services:
         """
@@ -150,14 +148,10 @@ class Leases:
 
     def keep_alive(self, responses: Responses, caller: Caller) -> KeepAlive:
         """Serve `LeaseKeepAlive`: start a stream on which the client renews leases."""
-        if caller.deadline is not None:
-            quiet = _Quiet()
-        elif caller.requires_leader:
+        quiet = None
+        if _renews_in_background(caller):
             # As a key, the connection itself would keep its streams' pause alive.
-            key = hash(caller.connection)
-            quiet = self._by_client.setdefault(key, _Quiet(SESSION_QUIET_SECONDS))
-        else:
-            quiet = self._by_client.setdefault(caller.address, _Quiet(QUIET_SECONDS))
+            quiet = self._by_connection.setdefault(hash(caller.connection), _Quiet())
         return KeepAlive(
             self.backend,
             self._renewals,
@@ -244,7 +238,7 @@ class KeepAlive:
     sent in the order in which the renewals complete.  A follower forwards the renewals
     to its leader, and serves only those itself that the leader declines.
 
-    The protocol does not say which renewals are routine, so their timing decides.
+    @ivar _quiet: None if no renewal on this stream is routine.
     """
 
     _backend: Backend
@@ -255,7 +249,7 @@ class KeepAlive:
     _is_half_closed: bool = False
     _forwarder: RenewalForwarder | None = field(default=None, kw_only=True)
     _credentials: Credentials = field(init=False, factory=Credentials)
-    _quiet: _Quiet = field(factory=_Quiet, kw_only=True)
+    _quiet: _Quiet | None = field(default=None, kw_only=True)
     _has_responded: bool = field(init=False, default=False)
     _waiting: int = field(init=False, default=0)  # routine renewals
 
@@ -267,23 +261,15 @@ class KeepAlive:
     def received(self, message: LeaseKeepAliveRequest) -> None:
         self._renewals_in_flight += 1
         lease, routine = unsigned(message.ID), self._renewals.routine
-        is_quiet = self._backend.clock.seconds() >= self._quiet.over_at
-        can_wait = is_quiet and self._has_responded and routine.can_wait(lease)
-        if can_wait and (not self._caller.requires_leader or self._is_on_time(lease)):
+        quiet, now = self._quiet, self._backend.clock.seconds()
+        is_routine = quiet is not None and self._has_responded and now >= quiet.over_at
+        if is_routine and routine.can_wait(lease):
             self._waiting += 1
             routine.wait().addCallback(self._go_on, lease).addErrback(self.failed)
             return
         if self._waiting:
             routine.release()  # this keeps the stream's order
         self._renew(lease)
-
-    def _is_on_time(self, lease: int) -> bool:
-        """Whether the timer of a session would renew this existing lease now."""
-        database = self._backend.database
-        ttl = database.store.leases.by_id[lease].ttl
-        age = ttl - (database.seconds_left(lease) or 0.0)
-        earliest, latest = SESSION_LATENESS
-        return earliest <= age - ttl / 3 <= latest
 
     def _go_on(self, _: None, lease: int) -> None:
         self._waiting -= 1
@@ -331,7 +317,8 @@ class KeepAlive:
         self._responses.send(header + response.SerializeToString())
         self._renewals_in_flight -= 1
         self._has_responded = True
-        self._quiet.over_at = self._backend.clock.seconds() + self._quiet.seconds
+        if self._quiet is not None:
+            self._quiet.over_at = self._backend.clock.seconds() + QUIET_SECONDS
         self._finish_if_done()
 
     def failed(self, failure: Failure) -> None:
