@@ -7,7 +7,6 @@ import signal
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 from tests.support.processes import PATIENCE
 
@@ -57,11 +56,3 @@ def _read_line(pipe, deadline):
                     break
                 line += byte
     return line.decode(errors="replace")
-
-
-def has_ended(pid):
-    """Whether process `pid` is gone, or a zombie."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] == "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return True

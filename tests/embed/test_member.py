@@ -11,8 +11,9 @@ from queue import SimpleQueue
 import pytest
 
 from kvdb.embed import StartError, start
-from tests.embed.applications import after, application, has_ended
+from tests.embed.applications import after, application
 from tests.support.certificates import Authority
+from tests.support.host import has_ended
 from tests.support.processes import PATIENCE, free_ports, until
 
 pytestmark = pytest.mark.slow

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.embed.applications import after, application, has_ended
+from tests.embed.applications import after, application
 from tests.support import ROOT
+from tests.support.host import has_ended
 from tests.support.pages import python_blocks
 from tests.support.processes import PATIENCE, ask, free_ports, until
 

@@ -1,14 +1,12 @@
 """The members that a test starts do not outlive a test process that is killed."""
 
 import os
-import select
 import signal
 import subprocess
 import sys
-from contextlib import suppress
 
 from tests.support import ROOT
-from tests.support.processes import PATIENCE
+from tests.support.host import has_ended, until
 
 PROGRAM = """
 import pathlib, sys
@@ -23,11 +21,10 @@ def test_a_member_ends_with_the_process_that_started_it(tmp_path):
     command = [sys.executable, "-c", PROGRAM, tmp_path]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, cwd=ROOT, stdin=pipe, stdout=pipe) as tests:
-        member = os.pidfd_open(int(tests.stdout.readline()))
+        member = int(tests.stdout.readline())
         tests.kill()
     try:
-        assert select.select([member], [], [], PATIENCE)[0], "the member still runs"
+        until(lambda: has_ended(member), "the member ends")
     finally:
-        with suppress(ProcessLookupError):
-            signal.pidfd_send_signal(member, signal.SIGKILL)
-        os.close(member)
+        if not has_ended(member):
+            os.kill(member, signal.SIGKILL)

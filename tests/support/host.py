@@ -1,4 +1,4 @@
-"""What tests and benchmarks need of their machine: waiting, ports and CPU time."""
+"""What tests and benchmarks need of their machine: waiting, ports and processes."""
 
 from __future__ import annotations
 
@@ -56,6 +56,14 @@ def free_ports(count: int) -> list[int]:
     while len(_RESERVED) > MAX_RESERVED_PORTS:
         _RESERVED.popleft().close()
     return ports
+
+
+def has_ended(pid: int) -> bool:
+    """Whether process `pid` is gone, or a zombie."""
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] == "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return True
 
 
 def cpu_times(pid: int, thread: int | None = None) -> tuple[float, float]:
