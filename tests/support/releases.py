@@ -22,6 +22,7 @@ RELEASES = {
     "3a01262": 9,
     "2baf464": 10,
     "ab279a3": 10,
+    "961cdab": 10,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
