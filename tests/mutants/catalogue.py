@@ -2605,6 +2605,13 @@ MUTANTS: Final = (
         tests="tests/node/leases/test_working_time.py",
     ),
     Mutant(
+        "routine renewal: an early one waits",
+        "queries/routine_renewals.py",
+        "0.5 < left < 0.75",
+        "0.5 < left",
+        tests="tests/queries/test_routine_renewals.py -k each_round",
+    ),
+    Mutant(
         "forwarded renewal: a follower waits for its own log",
         "node/leader_calls.py",
         "return self._raft.leader == NO_NODE or self._serves_calls(self._raft.leader)",
