@@ -7,7 +7,7 @@ resumed as the client reads.
 
 Rules: an incomplete body aborts the connection, so that the client cannot take it for a
 complete one.  The connection is also aborted if the body has ended and the client does
-not read the rest.
+not read the rest.  Every streaming response tells proxies not to buffer it.
 """
 
 from __future__ import annotations
@@ -47,18 +47,27 @@ class Source(Protocol):
         """
 
 
+def _unbuffered(headers: Mapping[bytes, bytes]) -> Mapping[bytes, bytes]:
+    """
+    Return `headers` with the one that turns off nginx's buffering.  Without it, nginx
+    holds back the events of a watch until they fill a buffer.
+    """
+    return {**headers, b"x-accel-buffering": b"no"}
+
+
 @frozen(slots=True)
 class StreamingResponse:
     """
     A response whose body is written in pieces.
 
+    @ivar headers: those that were given, and `X-Accel-Buffering: no`.
     @ivar begin: starts producing the body.  It is called once with the `Sink` to which
         the body is written, may write immediately, and returns the body's producer.
     @ivar drop: called instead of `begin` if no body is sent: for a HEAD request, or
         because access was revoked in the meantime.
     """
 
-    headers: Mapping[bytes, bytes]
+    headers: Mapping[bytes, bytes] = field(converter=_unbuffered)
     clock: IReactorTime
     begin: Callable[[Sink], Source]
     drop: Callable[[], None]
