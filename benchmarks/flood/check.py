@@ -60,6 +60,7 @@ def measure(
     is_kvdb = isinstance(cluster, Kvdb)
     member_cpu, *other_cpus = sorted(os.sched_getaffinity(0))
     cluster.certificates = Certificates.create(cluster.directory / "tls")
+    cluster.has_probe_ports = cell.way != "direct"
     ca_file = cluster.certificates.ca_file
     with contextlib.ExitStack() as stack:
         stack.enter_context(pinned(other_cpus))

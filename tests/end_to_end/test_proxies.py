@@ -2,93 +2,61 @@
 
 from __future__ import annotations
 
-import http.client
 import json
-import shutil
 import signal
 import socket
-import subprocess
+import time
+from base64 import b64encode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
 from queue import SimpleQueue
+from typing import Any
 
 import grpc
 import pytest
-from attrs import define
+from attrs import evolve
 
-from benchmarks.proxies import HAPROXY, configuration
+from benchmarks.proxies import GUIDE, blocks
 from kvdb.client import TLS, Unavailable
 from kvdb.client.sync import Client
-from kvdb.etcd.messages import PutRequest, WatchCreateRequest, WatchRequest
+from kvdb.etcd.messages import (
+    LockRequest,
+    PutRequest,
+    WatchCreateRequest,
+    WatchRequest,
+)
 from tests.client.network.transports import connect, over_all_transports
 from tests.dashboard.browser import chromium, open_page
-from tests.support.certificates import Authority
-from tests.support.grpc_methods import method
-from tests.support.processes import (
-    PATIENCE,
-    Answer,
-    LocalCluster,
-    free_ports,
-    until,
+from tests.end_to_end.guide_cluster import MACHINES, guide_cluster, toml_blocks
+from tests.end_to_end.proxies import (
+    CURRENT,
+    DEFAULT_SILENCE_SECONDS,
+    EXAMPLES,
+    NAME,
+    PAGE,
+    Proxy,
+    running_proxy,
 )
+from tests.support.certificates import Authority, Pair
+from tests.support.grpc_methods import method
+from tests.support.processes import PATIENCE, LocalCluster, Process, free_ports, until
 
-NAME = "db.example.org"
 CALL_SECONDS = 10
 """The deadline of a call that meets a dead machine; far below the proxies' defaults."""
 
-NGINX = """
-daemon off;
-master_process off;
-pid {directory}/nginx.pid;
-error_log stderr warn;
-events {{}}
-http {{
-    access_log off;
-    client_body_temp_path {directory}/body;
-    proxy_temp_path {directory}/proxy;
-    fastcgi_temp_path {directory}/fastcgi;
-    uwsgi_temp_path {directory}/uwsgi;
-    scgi_temp_path {directory}/scgi;
-    include {directory}/kvdb.conf;
-}}
-"""
-"""What surrounds the configuration: as Debian has it, for any user."""
+CUT_OFF_SECONDS = 9
+"""The guide's 6 s in which HAProxy cuts off a member, with a margin for slow CPUs."""
+
+Members = list[tuple[str, int]]
+"""For each member, its address for the proxy and its port for probes."""
 
 
-@define
-class Proxy:
-    """A running proxy, and how its clients reach it."""
-
-    kind: str
-    port: int
-    authority: Authority
-    log: Path
-
-    def connect(self) -> http.client.HTTPSConnection:
-        context = self.authority.client_context()
-        return http.client.HTTPSConnection(
-            "127.0.0.1", self.port, timeout=PATIENCE, context=context
-        )
-
-    def ask(
-        self, method: str, path: str, body: bytes | None = None, **headers: str
-    ) -> Answer:
-        """Send a request, as a client that looked up the name."""
-        connection = self.connect()
-        named = {"Host": f"{NAME}:{self.port}", **headers}
-        connection.request(method, path, body, named)
-        answer = connection.getresponse()
-        found = {name.lower(): value for name, value in answer.headers.items()}
-        body = answer.read()
-        connection.close()
-        return Answer(answer.status, body, found)
-
-    def channel(self) -> grpc.Channel:
-        root = Path(self.authority.path).read_bytes()
-        credentials = grpc.ssl_channel_credentials(root)
-        return grpc.secure_channel(f"127.0.0.1:{self.port}", credentials)
+def through(*names: str) -> pytest.MarkDecorator:
+    """Run a test only with these configurations, instead of all `EXAMPLES`."""
+    return pytest.mark.parametrize("proxy", names, indirect=True)
 
 
 @pytest.fixture(scope="module")
@@ -97,16 +65,15 @@ def members_ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 @pytest.fixture(scope="module")
-def tls_ports() -> list[int]:
-    """The members' ports for the proxy.  The test itself uses their plain ports."""
-    return list(free_ports(3))
+def members() -> Members:
+    """The proxy uses TLS.  The test itself uses the members' plain ports."""
+    ports = free_ports(6)
+    return [(f"127.0.0.1:{ports[index]}", ports[index + 3]) for index in range(3)]
 
 
 @pytest.fixture(scope="module")
 def cluster(
-    tmp_path_factory: pytest.TempPathFactory,
-    members_ca: Authority,
-    tls_ports: list[int],
+    tmp_path_factory: pytest.TempPathFactory, members_ca: Authority, members: Members
 ) -> Iterator[LocalCluster]:
     issued = members_ca.issue(NAME, "127.0.0.1")
     options = ["--cert-file", str(issued.cert), "--key-file", str(issued.key)]
@@ -114,10 +81,11 @@ def cluster(
         tmp_path_factory.mktemp("members"), ["--allowed-hosts", NAME, *options]
     )
     found.prepare(3)
-    for node, port in zip(found.nodes.values(), tls_ports, strict=True):
+    for node, (address, probe_port) in zip(found.nodes.values(), members, strict=True):
         at = node.options.index("--port")
-        urls = f"{node.url},https://127.0.0.1:{port}"
+        urls = f"{node.url},https://{address}"
         node.options[at : at + 2] = ["--listen-client-urls", urls]
+        node.options += ["--listen-metrics-urls", f"http://127.0.0.1:{probe_port}"]
     try:
         found.start()
         yield found
@@ -126,78 +94,106 @@ def cluster(
 
 
 @pytest.fixture
-def upstream_ports(request: pytest.FixtureRequest, tls_ports: list[int]):
+def upstreams(request: pytest.FixtureRequest, members: Members) -> Iterator[Members]:
     """
-    The ports in the configuration.  The parameter "dead" silences the last one, and
-    "closed" closes all.
+    The members in the configuration.  The parameter "dead" silences the last one, and
+    "closed" closes the ports of all.
     """
-    if getattr(request, "param", None) == "closed":
-        with socket.socket() as closed:
-            closed.bind(("127.0.0.1", 0))
-            yield [closed.getsockname()[1]] * 3
-        return
-    if getattr(request, "param", None) != "dead":
-        yield tls_ports
-        return
-    # A listener whose backlog is full ignores connections, as a dead machine does.
-    with (
-        socket.create_server(("127.0.0.1", 0), backlog=0) as listener,
-        socket.create_connection(listener.getsockname()),
-    ):
-        yield [*tls_ports[:2], listener.getsockname()[1]]
+    fault = getattr(request, "param", None)
+    if fault == "closed":
+        [port] = free_ports(1)
+        yield [(f"127.0.0.1:{port}", port)] * 3
+    elif fault == "dead":
+        # A listener whose backlog is full ignores connections, as a dead machine does.
+        with (
+            socket.create_server(("127.0.0.1", 0), backlog=0) as listener,
+            socket.create_connection(listener.getsockname()),
+        ):
+            port = listener.getsockname()[1]
+            yield [*members[:2], (f"127.0.0.1:{port}", port)]
+    else:
+        yield members
 
 
-@pytest.fixture(params=["nginx", "haproxy"])
+@pytest.fixture(params=EXAMPLES)
 def proxy(
     request: pytest.FixtureRequest,
     cluster: LocalCluster,
     members_ca: Authority,
-    upstream_ports: list[int],
+    upstreams: Members,
     tmp_path: Path,
 ) -> Iterator[Proxy]:
-    """One of the proxies, in front of the cluster."""
-    program = shutil.which(request.param, path="/usr/sbin:/usr/local/sbin:/usr/bin")
-    if program is None:
-        pytest.skip(f"{request.param} is not installed (apt-get install nginx haproxy)")
-    authority = Authority(tmp_path / "ca")
-    issued = authority.issue(NAME, "127.0.0.1")
-    pair = tmp_path / NAME
-    cert, key = Path(issued.cert).read_bytes(), Path(issued.key).read_bytes()
-    for ending, content in ((".crt", cert), (".key", key), (".pem", cert + key)):
-        pair.with_name(NAME + ending).write_bytes(content)
-    [port] = free_ports(1)
-    page = configuration(
-        request.param, upstream_ports, port, str(pair), members_ca.path
-    )
-    main = tmp_path / "main.conf"
-    if request.param == "nginx":
-        (tmp_path / "kvdb.conf").write_text(page)
-        main.write_text(NGINX.format(directory=tmp_path))
-        command = [program, "-c", str(main), "-e", "stderr"]
-    else:
-        main.write_text(HAPROXY.format(page=page))
-        command = [program, "-db", "-f", str(main)]
-    found = Proxy(request.param, port, authority, tmp_path / "proxy.log")
-    with found.log.open("wb") as log:
-        process = subprocess.Popen(command, stdout=log, stderr=log)
-
-    def serves() -> bool:
-        assert process.poll() is None, found.log.read_text()
-        try:
-            is_closed = len(set(upstream_ports)) == 1
-            return found.ask("GET", "/_/ready").status == (503 if is_closed else 200)
-        except OSError:
-            return False
-
-    try:
-        until(serves, f"{request.param} serves")
+    """A proxy in front of the cluster."""
+    example = EXAMPLES[request.param]
+    with running_proxy(example, upstreams, members_ca.path, tmp_path) as found:
         yield found
-    except BaseException:
-        print(found.log.read_text()[-4000:])
-        raise
+
+
+def a_follower(cluster: LocalCluster) -> Process:
+    leader = cluster.leader()
+    return next(node for node in cluster.nodes.values() if node is not leader)
+
+
+@contextmanager
+def hung(member: Process) -> Iterator[None]:
+    """Stop a member's process.  Its kernel still accepts connections."""
+    member.signal(signal.SIGSTOP)
+    try:
+        yield
     finally:
-        process.send_signal(signal.SIGTERM)
-        process.wait(PATIENCE)
+        member.signal(signal.SIGCONT)
+        member.wait_ready()
+
+
+def encoded(text: str) -> str:
+    """A key, name or value in etcd's JSON API."""
+    return b64encode(text.encode()).decode()
+
+
+def call_json(proxy: Proxy, path: str, **fields: object) -> Any:
+    """Call etcd's JSON API, and return its response."""
+    answer = proxy.ask("POST", f"/v3/{path}", json.dumps(fields).encode())
+    assert answer.status == 200, answer
+    return answer.json()
+
+
+def begin_json(
+    stack: ExitStack, proxy: Proxy, path: str, **fields: object
+) -> HTTPConnection:
+    """Send a call of etcd's JSON API on a connection that `stack` closes."""
+    connection = stack.enter_context(closing(proxy.connect()))
+    connection.request("POST", f"/v3/{path}", json.dumps(fields))
+    return connection
+
+
+def json_stream(
+    stack: ExitStack, proxy: Proxy, path: str, **fields: object
+) -> HTTPResponse:
+    """Begin a streaming call of etcd's JSON API, which `stack` ends."""
+    return stack.enter_context(begin_json(stack, proxy, path, **fields).getresponse())
+
+
+def next_result(stream: HTTPResponse) -> Any:
+    return json.loads(stream.readline())["result"]
+
+
+def grpc_watch(stack: ExitStack, proxy: Proxy, key: str) -> Any:
+    """Open a watch on a channel of its own, which `stack` closes."""
+    channel = stack.enter_context(proxy.channel())
+    # Clients of etcd keep the stream of requests open.
+    requests: SimpleQueue[WatchRequest | None] = SimpleQueue()
+    requests.put(WatchRequest(create_request=WatchCreateRequest(key=key.encode())))
+    stack.callback(requests.put, None)
+    begin = method(channel, "etcdserverpb.Watch/Watch")
+    watch = begin(iter(requests.get, None), timeout=PATIENCE)
+    assert next(watch).created
+    return watch
+
+
+def test_each_configuration_of_the_guide_is_tested() -> None:
+    page = GUIDE.read_text()
+    shown = [*blocks("haproxy", page), *blocks("nginx", page)]
+    assert shown == [example.text() for example in CURRENT.values()]
 
 
 def test_keys(proxy: Proxy) -> None:
@@ -224,22 +220,32 @@ def test_hosts_and_origins(proxy: Proxy) -> None:
 
 
 def test_a_watch_gets_each_event_at_once(proxy: Proxy) -> None:
-    connection = proxy.connect()
-    connection.request("GET", "/_/watch?key=/w", headers={"Host": NAME})
-    stream = connection.getresponse()
-    assert stream.readline() == b"event: ready\n"
-    for number in range(3):
-        assert proxy.ask("PUT", "/w", b"%d" % number).status == 204
-        while not (line := stream.readline()).startswith(b'data: {"key"'):
-            assert line, "the stream has ended"
-        assert json.loads(line[6:])["value"] == str(number)
-    connection.close()
+    with closing(proxy.connect()) as connection:
+        connection.request("GET", "/_/watch?key=/w")
+        with connection.getresponse() as stream:
+            assert stream.readline() == b"event: ready\n"
+            for number in range(3):
+                assert proxy.ask("PUT", "/w", b"%d" % number).status == 204
+                while not (line := stream.readline()).startswith(b'data: {"key"'):
+                    assert line, "the stream has ended"
+                assert json.loads(line[6:])["value"] == str(number)
+
+
+def test_a_json_watch_gets_each_event_at_once(proxy: Proxy) -> None:
+    key = encoded("/json")
+    with ExitStack() as stack:
+        watch = json_stream(stack, proxy, "watch", create_request={"key": key})
+        assert next_result(watch)["created"]
+        for value in map(encoded, "abc"):
+            call_json(proxy, "kv/put", key=key, value=value)
+            [event] = next_result(watch)["events"]
+            assert event["kv"]["value"] == value
 
 
 @over_all_transports
 def test_the_python_client(kind: str, proxy: Proxy) -> None:
-    tls, value = TLS.from_files(proxy.authority.path), bytes(range(256)) * 4096
-    with connect(kind, f"127.0.0.1:{proxy.port}", tls=tls) as client:
+    tls, value = TLS.from_files(proxy.ca_file), bytes(range(256)) * 4096
+    with connect(kind, proxy.address, tls=tls) as client:
         revision = client.put("/client", value)
         found = client.get("/client")
         assert (found.value, found.revision) == (value, revision)
@@ -248,21 +254,66 @@ def test_the_python_client(kind: str, proxy: Proxy) -> None:
 
 def test_grpc(proxy: Proxy) -> None:
     """Calls and streams of etcd's API."""
-    with proxy.channel() as channel:
-        # Clients of etcd keep the stream of requests open.
-        asked: SimpleQueue[WatchRequest | None] = SimpleQueue()
-        asked.put(WatchRequest(create_request=WatchCreateRequest(key=b"/g")))
-        begin = method(channel, "etcdserverpb.Watch/Watch")
-        watch = begin(iter(asked.get, None), timeout=PATIENCE)
-        assert next(watch).created
+    with ExitStack() as stack, proxy.channel() as channel:
+        watch = grpc_watch(stack, proxy, "/g")
         put = method(channel, "etcdserverpb.KV/Put")
         put(PutRequest(key=b"/g", value=b"v"), timeout=PATIENCE)
         [event] = next(watch).events
         assert event.kv.value == b"v"
-        watch.cancel()
-        asked.put(None)
 
 
+@pytest.mark.parametrize("name", CURRENT)
+def test_calls_may_stay_silent(
+    name: str,
+    cluster: LocalCluster,
+    members: Members,
+    members_ca: Authority,
+    tmp_path: Path,
+) -> None:
+    """Watches, locks and elections wait for longer than the proxy's defaults allow."""
+    with ExitStack() as stack:
+        proxy = stack.enter_context(
+            running_proxy(
+                CURRENT[name], members, members_ca.path, tmp_path, is_impatient=True
+            )
+        )
+        key, election = f"/{name}/key", encoded(f"/{name}/election")
+        json_lock, grpc_lock = f"/{name}/json-lock", f"/{name}/grpc-lock"
+        waiter = call_json(proxy, "lease/grant", TTL=int(PATIENCE))["ID"]
+        holder = call_json(proxy, "lease/grant", TTL=int(PATIENCE))["ID"]
+        call_json(proxy, "kv/put", key=encoded(key), lease=holder)
+        for lock in (json_lock, grpc_lock):
+            call_json(proxy, "lock/lock", name=encoded(lock), lease=holder)
+        call_json(proxy, "election/campaign", name=election, lease=holder)
+
+        watch = json_stream(stack, proxy, "watch", create_request={"key": encoded(key)})
+        assert next_result(watch)["created"]
+        observer = json_stream(stack, proxy, "election/observe", name=election)
+        assert next_result(observer)["kv"]["lease"] == holder
+        waits = [
+            begin_json(stack, proxy, path, name=wanted, lease=waiter)
+            for path, wanted in (
+                ("lock/lock", encoded(json_lock)),
+                ("election/campaign", election),
+            )
+        ]
+        watch_over_grpc = grpc_watch(stack, proxy, key)
+        locking = method(stack.enter_context(proxy.channel()), "v3lockpb.Lock/Lock")
+        request = LockRequest(name=grpc_lock.encode(), lease=int(waiter))
+        lock_over_grpc = locking.future(request, timeout=PATIENCE)
+        with pytest.raises(grpc.FutureTimeoutError):
+            lock_over_grpc.result(2 * DEFAULT_SILENCE_SECONDS)
+
+        call_json(proxy, "lease/revoke", ID=holder)
+        assert next_result(watch)["events"][0]["type"] == "DELETE"
+        assert next_result(observer)["kv"]["lease"] == waiter
+        statuses = [stack.enter_context(one.getresponse()).status for one in waits]
+        assert statuses == [200, 200]
+        assert next(watch_over_grpc).events
+        assert lock_over_grpc.result().key
+
+
+@through(*CURRENT)
 def test_the_dashboard(proxy: Proxy) -> None:
     with (
         chromium(f"--host-resolver-rules=MAP {NAME} 127.0.0.1") as browser,
@@ -275,113 +326,167 @@ def test_the_dashboard(proxy: Proxy) -> None:
     assert proxy.ask("GET", "/page").body == b"v"
 
 
+def test_the_steps_for_a_cluster_from_init(tmp_path: Path) -> None:
+    """Passwords log in through each proxy, and certificates where TCP passes."""
+    names, options = toml_blocks(PAGE)
+    admin, web = tmp_path / "kvdb-cluster/admin", tmp_path / "kvdb-cluster/client-web"
+    ca_file = str(admin / "ca.crt")
+    with guide_cluster(tmp_path) as cluster:
+        # The Python client would look the name up, so it uses the proxy's address.
+        names = names.replace("]", ', "127.0.0.1"]')
+        description = admin / "cluster.toml"
+        description.write_text(names + description.read_text())
+        members = []
+        for number, probe_port in zip(MACHINES, free_ports(3), strict=True):
+            host = f"127.0.0.{number}"
+            own = options.replace("0.0.0.0:12381", f"{host}:{probe_port}")
+            cluster.add_machine_options(own.replace("[", "[machines.", 1), number)
+            members.append((host + cluster.replaced[":12380"], probe_port))
+        cluster.run(
+            "kvdbctl apply",
+            "kvdbctl cert issue web",
+            "kvdbctl user add web --no-password --role root",
+        )
+        token = "root." + (admin / "password").read_text().strip()
+        login = Pair(str(web / "client.crt"), str(web / "client.key"))
+        for name, example in CURRENT.items():
+            with running_proxy(example, members, ca_file, tmp_path / name) as proxy:
+                for _ in members:
+                    assert proxy.ask("PUT", "/k", b"v").status == 401
+                for _ in members:
+                    answer = proxy.ask("PUT", "/k", Authorization=f"Bearer {token}")
+                    assert answer.status == 204
+                if example.passes_tcp:
+                    write_with_certificate(evolve(proxy, login=login))
+                assert "DOWN" not in proxy.log.read_text()
+
+
+def write_with_certificate(proxy: Proxy) -> None:
+    """Write through each API, with no other credentials than `proxy.login`."""
+    assert proxy.login is not None
+    assert proxy.ask("PUT", "/k", b"v").status == 204
+    call_json(proxy, "kv/put", key=encoded("/k"))
+    with proxy.channel() as channel:
+        method(channel, "etcdserverpb.KV/Put")(PutRequest(key=b"/k"), timeout=PATIENCE)
+    tls = TLS.from_files(proxy.ca_file, proxy.login.cert, proxy.login.key)
+    with Client(proxy.address, tls=tls, timeout=PATIENCE) as client:
+        client.put("/k", "v")
+
+
+@through(*CURRENT)
 def test_a_member_that_fails_is_avoided(proxy: Proxy, cluster: LocalCluster) -> None:
-    follower = next(n for n in cluster.nodes.values() if n is not cluster.leader())
+    follower = a_follower(cluster)
     follower.kill()
     try:
         for number in range(12):
             assert proxy.ask("PUT", f"/{number}x", b"v").status == 204
             assert proxy.ask("GET", f"/{number}x").body == b"v"
-        if proxy.kind == "haproxy":
-            down = f"kvdb/m{follower.number} is DOWN"
-            until(lambda: down in proxy.log.read_text(), "the check has failed")
+        if proxy.example.program == "haproxy":
+            proxy.wait_for_log(f"kvdb/m{follower.number} is DOWN")
     finally:
         follower.start()
         follower.wait_ready()
 
 
-@pytest.mark.parametrize("upstream_ports", ["dead"], indirect=True)
-@pytest.mark.parametrize("api", ["http", "grpc"])
+@pytest.mark.parametrize("upstreams", ["dead"], indirect=True)
+@pytest.mark.parametrize(
+    ("proxy", "api"),
+    [
+        ("haproxy", "http"),
+        ("nginx", "http"),
+        ("nginx-tls", "http"),
+        ("nginx-tls", "grpc"),
+    ],
+    indirect=["proxy"],
+)
 def test_a_dead_machine_is_taken_out_of_service(proxy: Proxy, api: str) -> None:
     """nginx counts a failure only if it gives up sooner than the client does."""
-    tls = TLS.from_files(proxy.authority.path)
-    with (
-        Client(f"127.0.0.1:{proxy.port}", tls=tls, timeout=CALL_SECONDS) as client,
-        proxy.channel() as channel,
-    ):
-        put = method(channel, "etcdserverpb.KV/Put")
+    tls = TLS.from_files(proxy.ca_file)
+    is_haproxy = proxy.example.program == "haproxy"
+    logged = "kvdb/m3 is DOWN" if is_haproxy else "temporarily disabled"
 
-        def write_to_each_member() -> None:
-            for _ in range(3):
-                if api == "http":
+    def write_to_each_member() -> None:
+        # A proxy that passes TCP chooses a member for each connection.
+        for _ in range(3):
+            if api == "http":
+                with Client(proxy.address, tls=tls, timeout=CALL_SECONDS) as client:
                     client.put("/dead", "v")
-                else:
+            else:
+                with proxy.channel() as channel:
+                    put = method(channel, "etcdserverpb.KV/Put")
                     put(PutRequest(key=b"/dead", value=b"v"), timeout=CALL_SECONDS)
 
-        def is_out() -> bool:
-            try:
-                write_to_each_member()
-            except grpc.RpcError as error:
-                # HAProxy ends a call that is still connecting when the checks fail.
-                if (proxy.kind, error.code()) != (
-                    "haproxy",
-                    grpc.StatusCode.UNAVAILABLE,
-                ):
-                    raise
-            backend = "kvdb" if api == "http" else "kvdb-grpc"
-            said = "temporarily disabled", f"{backend}/m3 is DOWN"
-            return said[proxy.kind == "haproxy"] in proxy.log.read_text()
+    def is_out() -> bool:
+        write_to_each_member()
+        return logged in proxy.log.read_text()
 
-        until(is_out, "the machine is out of service", 2 * CALL_SECONDS)
-        for _ in range(5):
-            write_to_each_member()
+    until(is_out, "the machine is out of service", 2 * CALL_SECONDS)
+    for _ in range(5):
+        write_to_each_member()
     assert proxy.log.read_text().count("upstream timed out") <= 2
 
 
-@pytest.mark.parametrize("upstream_ports", ["closed"], indirect=True)
-@pytest.mark.parametrize("proxy", ["haproxy"], indirect=True)
-def test_a_write_that_haproxy_cannot_forward_is_unavailable(proxy: Proxy) -> None:
-    until(lambda: "no server available" in proxy.log.read_text(), "the checks fail")
-    tls = TLS.from_files(proxy.authority.path)
+@pytest.mark.parametrize("upstreams", ["closed"], indirect=True)
+@through("haproxy", "nginx", "haproxy-0.9.0")
+def test_a_write_that_reaches_no_member_is_unavailable(proxy: Proxy) -> None:
+    if proxy.example.program == "haproxy":
+        proxy.wait_for_log("no server available")
     with (
-        Client(f"127.0.0.1:{proxy.port}", tls=tls, timeout=3) as client,
-        pytest.raises(Unavailable, match="503"),
+        Client(proxy.address, tls=TLS.from_files(proxy.ca_file), timeout=1) as client,
+        pytest.raises(Unavailable),
     ):
         client.put("/k", "v")
 
 
-@pytest.mark.parametrize("proxy", ["haproxy"], indirect=True)
-def test_haproxy_leaves_a_member_that_hangs(
+@through("haproxy")
+def test_haproxy_cuts_off_a_member_that_hangs(
     proxy: Proxy, cluster: LocalCluster
 ) -> None:
-    follower = next(n for n in cluster.nodes.values() if n is not cluster.leader())
+    follower = a_follower(cluster)
 
-    def write(_: int) -> int | None:
-        with suppress(ConnectionError):
-            return proxy.ask("PUT", "/other", b"v").status
-        return None
-
-    def outcome(watch) -> object:
+    def outcome(watch: Any) -> object:
         try:
             return next(watch).events[0].kv.value
         except grpc.RpcError as error:
             return error.code()
 
-    with ThreadPoolExecutor(3) as threads, proxy.channel() as channel:
-        begin = method(channel, "etcdserverpb.Watch/Watch")
-        create = WatchRequest(create_request=WatchCreateRequest(key=b"/hung"))
-        watches = [begin(iter([create]), timeout=3 * CALL_SECONDS) for _ in range(3)]
-        assert all(next(watch).created for watch in watches)  # one on each member
-        follower.signal(signal.SIGSTOP)
-        try:
-            # The member may yet apply its write, so that must not get 503.
-            assert set(threads.map(write, range(3))) <= {204, 502, None}
-            down = f"kvdb-grpc/m{follower.number} is DOWN"
-            until(lambda: down in proxy.log.read_text(), "the check has failed")
-            put = method(channel, "etcdserverpb.KV/Put")
-            for number in range(6):
-                assert write(number) == 204
-                put(PutRequest(key=b"/hung", value=b"v"), timeout=CALL_SECONDS)
+    with ExitStack() as stack:
+        watches = [grpc_watch(stack, proxy, "/hung") for _ in cluster.nodes]
+        with hung(follower):
+            began = time.monotonic()
+            proxy.wait_for_log(f"kvdb/m{follower.number} is DOWN")
+            assert time.monotonic() - began < CUT_OFF_SECONDS
+            for _ in range(6):
+                assert proxy.ask("PUT", "/hung", b"v").status == 204
             outcomes = [outcome(watch) for watch in watches]
-            assert outcomes.count(b"v") == 2
-            assert grpc.StatusCode.DEADLINE_EXCEEDED not in outcomes, "it stayed open"
-        finally:
-            follower.signal(signal.SIGCONT)
-        up = f"kvdb/m{follower.number} is UP"
-        until(lambda: up in proxy.log.read_text(), "the member is back in service")
+    assert outcomes.count(b"v") == 2
+    assert grpc.StatusCode.UNAVAILABLE in outcomes
+    proxy.wait_for_log(f"kvdb/m{follower.number} is UP")
 
 
-@pytest.mark.parametrize("proxy", ["nginx"], indirect=True)
+@through("nginx")
+def test_behind_nginx_clients_leave_a_hung_member_by_themselves(
+    proxy: Proxy, cluster: LocalCluster
+) -> None:
+    tls = TLS.from_files(proxy.ca_file)
+
+    def write(_: object) -> None:
+        with Client(proxy.address, tls=tls, timeout=PATIENCE) as client:
+            client.put("/hung", "v")
+
+    def gets_no_handshake() -> bool:
+        with suppress(TimeoutError):
+            proxy.connect(timeout=1).close()
+            return False
+        return True
+
+    with hung(a_follower(cluster)), ThreadPoolExecutor(3) as threads:
+        list(threads.map(write, cluster.nodes))
+        until(gets_no_handshake, "nginx sends a connection to the hung member")
+    assert "temporarily disabled" not in proxy.log.read_text()
+
+
+@through("nginx-tls")
 def test_refusals_do_not_outlast_their_cause(
     proxy: Proxy, cluster: LocalCluster
 ) -> None:
