@@ -4,10 +4,13 @@ Describes the machine and the versions of what is measured.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import platform
 import re
 import shutil
+import ssl
+import struct
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -23,6 +26,12 @@ PROGRAM_SECONDS: Final = 10.0
 BUSY_LOAD: Final = 0.5
 """Load average per CPU above which figures are unreliable."""
 
+KEY_EXCHANGES: Final = {23: "P-256", 24: "P-384", 29: "X25519", 4588: "X25519MLKEM768"}
+"""The names of TLS's groups, by their numbers in IANA's registry."""
+
+_KEY_SHARE: Final = 51
+"""The number of the extension in which a client offers its keys (RFC 8446)."""
+
 
 def machine(data_directory: Path) -> dict[str, str]:
     """The properties of the machine, by name."""
@@ -35,6 +44,7 @@ def machine(data_directory: Path) -> dict[str, str]:
         "file system": file_system(data_directory),
         "load at start": " ".join(f"{load:.2f}" for load in os.getloadavg()),
         "Python": f"{sys.version.split()[0]} of {sys.base_prefix}",
+        "key exchange of Python's TLS": key_exchange(ssl.create_default_context()),
         **dict(_versions()),
     }
 
@@ -46,6 +56,27 @@ def warnings(data_directory: Path) -> Iterator[str]:
         yield f"the machine is busy (load {load:.1f}): figures are unreliable"
     if file_system(data_directory) in ("tmpfs", "ramfs"):
         yield f"{data_directory} is in memory, not on a disk: set --data-dir"
+
+
+def key_exchange(context: ssl.SSLContext) -> str:
+    """
+    Name the group that a client with `context` offers first.  The system chooses it,
+    and it can triple the cost of a handshake.  Before Python 3.15, `ssl` does not tell.
+    """
+    sent = ssl.MemoryBIO()
+    with contextlib.suppress(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), sent, False, "localhost").do_handshake()
+    hello = sent.read()[43:]  # after the headers, the version and the random bytes
+    for width in (1, 2, 1):  # skip the session's id, the ciphers and the compressions
+        hello = hello[width + int.from_bytes(hello[:width], "big") :]
+    extensions = hello[2:]
+    while extensions:
+        kind, size = struct.unpack_from("!HH", extensions)
+        if kind == _KEY_SHARE:
+            [group] = struct.unpack_from("!H", extensions, 6)
+            return KEY_EXCHANGES.get(group, f"group {group}")
+        extensions = extensions[4 + size :]
+    return "unknown"
 
 
 def _line(path: Path, name: str, separator: str = ":") -> str | None:
