@@ -40,12 +40,17 @@ def access_file(**secrets: str) -> str:
 
 @define
 class Secured:
-    """The cluster, and the files and secrets of its clients."""
+    """
+    The cluster, and the files and secrets of its clients.
+
+    @ivar probes: the members' ports for probes.
+    """
 
     cluster: LocalCluster
     authority: Authority
     pair: Pair
     access: Path
+    probes: list[int]
 
     def is_ready(self, node: Process) -> bool:
         """Whether it is ready."""
@@ -71,11 +76,11 @@ class Secured:
 def secured(tmp_path: Path) -> Iterator[Secured]:
     """The cluster, running."""
     authority = Authority(tmp_path / "ca")
-    pair = authority.issue("127.0.0.1", "localhost")
+    pair = authority.issue("127.0.0.1", "localhost", "db.example.org")
     access = tmp_path / "access.toml"
     access.write_text(access_file(ann="apple", root="secret"))
     cluster = LocalCluster(tmp_path)
-    ports = free_ports(6)
+    ports = free_ports(9)
     urls = ",".join(f"https://127.0.0.1:{port}" for port in ports[:3])
     for number in (1, 2, 3):
         own = authority.issue("127.0.0.1")
@@ -85,11 +90,12 @@ def secured(tmp_path: Path) -> Iterator[Secured]:
             *("--peer-cert-file", own.cert, "--peer-key-file", own.key),
             *("--peer-trusted-ca-file", authority.path, "--peer-client-cert-auth"),
             *("--access-file", str(access)),
+            *("--listen-metrics-urls", f"http://127.0.0.1:{ports[5 + number]}"),
         ]
         cluster.nodes[number] = Process(
             number, ports[2 + number], urls, tmp_path, options
         )
-    found = Secured(cluster, authority, pair, access)
+    found = Secured(cluster, authority, pair, access, ports[6:])
     try:
         for node in cluster.nodes.values():
             node.start()

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from kvdb.cli.runtime.console import INTERRUPTED
 from kvdb.cli.runtime.processes import BeforeStop, ChildProcess
 from kvdb.cli.runtime.signals import handle_signals, status_of
-from kvdb.client.network.resolver import Resolver
+from kvdb.client.network.hosts.resolver import Resolver
 from kvdb.transfer.caller import Readable
 
 

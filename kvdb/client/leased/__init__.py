@@ -7,6 +7,7 @@ and the claims of jobs are built.  Begin with `key`.
     key            creates a lease with its keys, and owns both until they are given up
     renewer        renews the lease, and knows when it is lost
     renewal_calls  sends those renewals
+    renewal_line   finds them a connection, however long new ones wait
     guard          notices when a key is taken away
     following      waits for a change of keys, also if the watch's member hangs
     withdrawals    undoes the creations whose outcome is unknown

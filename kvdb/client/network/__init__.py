@@ -11,10 +11,11 @@ with `calls`.
     blocking, on_loop,            in the caller's thread, on asyncio's event loop,
     on_reactor                    or on a reactor
     connections, stdlib_tls       the connections of those transports
-    transport, connecting         the Twisted client's transport: treq, twisted_tls
+    transport                     the Twisted client's transport, over treq
+    connecting, twisted_tls       its connections
+    pool                          idle connections, and those reserved for renewals
     trust                         what the two implementations of TLS share
-    lookups, resolver,            host names, and the choice among their addresses
-    address_order
+    hosts                         host names, and the choice among their addresses
     link_speed                    whether compressed responses pay
     login                         the credentials, from a file that may change
     addresses, events             URLs, and Server-Sent Events

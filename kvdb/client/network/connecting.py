@@ -1,5 +1,5 @@
 """
-Connections to the members: names, addresses and TLS.
+The Twisted client's connections to the members: names, addresses and TLS.
 
 Rule: everything here uses the reactor that it is given.  Twisted's `wrapClientTLS`
 imports the global one, and thereby installs it; see `kvdb.common.host_endpoint`.
@@ -12,22 +12,62 @@ from weakref import proxy
 
 from attrs import field, frozen
 from twisted.internet import tcp
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, gatherResults, succeed
 from twisted.internet.error import ConnectionLost
 from twisted.internet.interfaces import (
+    IHandshakeListener,
     IProtocolFactory,
     IStreamClientEndpoint,
 )
-from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
-from twisted.web.client import URI
+from twisted.internet.protocol import connectionDone
+from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
+from twisted.protocols.tls import TLSMemoryBIOFactory
+from twisted.python.failure import Failure
+from twisted.web.client import URI, Agent, HTTPConnectionPool
 from twisted.web.iweb import IAgentEndpointFactory, IPolicyForHTTPS
 from zope.interface import implementer
 
-from kvdb.client.network.address_order import AddressOrder
-from kvdb.client.network.exchange import CONNECT_SECONDS
-from kvdb.client.network.lookups import Lookups
-from kvdb.client.network.resolver import Resolver
+from kvdb.client.network.exchange import CONNECT_SECONDS, IDLE_SECONDS
+from kvdb.client.network.hosts.address_order import AddressOrder
+from kvdb.client.network.hosts.lookups import Lookups
+from kvdb.client.network.hosts.resolver import Resolver
+from kvdb.client.network.pool import Pooled
 from kvdb.common.host_endpoint import HostEndpoint
+
+
+@implementer(IStreamClientEndpoint)
+class AgentConnection(HTTPConnectionPool, Pooled):
+    """
+    One HTTP connection, with an agent that uses no other.  Twisted hands out its HTTP
+    connections only through pools, so this is a pool of one, and its own endpoint.
+    """
+
+    cachedConnectionTimeout = IDLE_SECONDS  # type: ignore[assignment]
+    retryAutomatically = False
+    _protocol: Any
+
+    def __init__(self, reactor: Any, endpoints: EndpointFactory) -> None:
+        super().__init__(reactor)
+        self.agent = Agent.usingEndpointFactory(reactor, endpoints, self)
+
+    async def open(self, endpoint: IStreamClientEndpoint) -> None:
+        """Connect to `endpoint`."""
+        self._protocol = await super().getConnection(None, endpoint)
+
+    def getConnection(self, key: object, endpoint: object) -> Deferred[Any]:
+        return super().getConnection(None, self)
+
+    def connect(self, factory: IProtocolFactory) -> Deferred[Any]:
+        return succeed(self._protocol)
+
+    def is_open(self) -> bool:
+        protocol = self._protocol
+        return protocol.state == "QUIESCENT" and not protocol.transport.disconnecting
+
+    def close(self) -> Deferred[Any]:
+        """Close the connection; fires when the member has closed its end too."""
+        # The pool has it, and a timer for it, only after a response.
+        return gatherResults([self.closeCachedConnections(), self._protocol.abort()])
 
 
 @implementer(IAgentEndpointFactory)
@@ -71,7 +111,8 @@ class EndpointFactory:
 @frozen(slots=True)
 class TLSEndpoint:
     """
-    A Twisted client endpoint that wraps the connections of another endpoint in TLS.
+    A Twisted client endpoint that wraps the connections of another endpoint in TLS.  It
+    delivers a connection only when its handshake is complete.
     """
 
     _reactor: Any
@@ -79,16 +120,40 @@ class TLSEndpoint:
     _creator: Any
 
     def connect(self, factory: IProtocolFactory) -> Deferred[Any]:
-        secured = TLSMemoryBIOFactory(self._creator, True, factory, self._reactor)
+        listening = WrappingFactory(factory)
+        listening.protocol = _HandshakeListener
+        secured = TLSMemoryBIOFactory(self._creator, True, listening, self._reactor)
         connecting = self._way.connect(secured)
         return connecting.addCallback(_connected)
 
 
-def _connected(protocol: TLSMemoryBIOProtocol) -> Any:
-    """Return the application's protocol of a new TLS connection."""
+@implementer(IHandshakeListener)
+class _HandshakeListener(ProtocolWrapper):
+    """
+    Stands between TLS and the application's protocol.
+
+    @ivar ready: fires with the latter after the handshake, or with why that has failed.
+    """
+
+    def __init__(self, factory: Any, wrapped: Any) -> None:
+        super().__init__(factory, wrapped)
+        self.ready: Deferred[Any] = Deferred(lambda _: self.abortConnection())
+
+    def handshakeCompleted(self) -> None:
+        if not self.ready.called:
+            self.ready.callback(self.wrappedProtocol)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        super().connectionLost(reason)
+        if not self.ready.called:
+            self.ready.errback(reason)
+
+
+def _connected(protocol: Any) -> Any:
+    """Wait for the handshake, and give the application's protocol."""
     if isinstance(protocol.transport, tcp.Connection):
         _read_after_failed_writes(protocol.transport)
-    return protocol.wrappedProtocol
+    return protocol.wrappedProtocol.ready
 
 
 def _read_after_failed_writes(transport: Any) -> None:

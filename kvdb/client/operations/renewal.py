@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvdb.client import lazy_model as model
 from kvdb.client.network.calls import Calls
-from kvdb.client.network.exchange import HTTPRequest, HTTPResponse
+from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, Purpose
 
 
 def renewal_request(lease: str, *, is_routine: bool = False) -> HTTPRequest:
@@ -16,7 +16,7 @@ def renewal_request(lease: str, *, is_routine: bool = False) -> HTTPRequest:
     headers = {"Content-Type": "application/json"}
     if is_routine:
         headers["X-Kvdb-Routine"] = "true"
-    return HTTPRequest("POST", f"/_/leases/{lease}", b"", headers)
+    return HTTPRequest("POST", f"/_/leases/{lease}", b"", headers, Purpose.RENEWAL)
 
 
 def ttl_in(response: HTTPResponse) -> int:

@@ -32,9 +32,9 @@ def attempts(monkeypatch):
     """The requests of all attempts, also of those that find no connection."""
     sent, send = [], HTTPTransport._send
 
-    def record(self, endpoint, request):
+    def record(self, endpoint, request, exchange):
         sent.append(request)
-        return send(self, endpoint, request)
+        return send(self, endpoint, request, exchange)
 
     monkeypatch.setattr(HTTPTransport, "_send", record)
     return sent

@@ -16,15 +16,15 @@ from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.error import DNSLookupError
 from twisted.web.client import URI
 
-from kvdb.client.network import lookups as module
 from kvdb.client.network.connecting import EndpointFactory
-from kvdb.client.network.lookups import (
+from kvdb.client.network.hosts import lookups as module
+from kvdb.client.network.hosts.lookups import (
     MAX_LOOKUPS,
     MAX_REPEATS,
     Lookups,
     TooManyLookups,
 )
-from kvdb.client.network.resolver import Resolver
+from kvdb.client.network.hosts.resolver import Resolver
 from tests.support.processes import PATIENCE, free_ports, until
 
 

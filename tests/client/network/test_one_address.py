@@ -14,10 +14,10 @@ from twisted.internet.defer import Deferred
 from kvdb.cli.runtime.command_client import CommandClient
 from kvdb.client import NoSpace, sync
 from kvdb.client.client import ATTEMPT_TIMEOUT
-from kvdb.client.network.address_order import AddressOrder
 from kvdb.client.network.blocking import run
 from kvdb.client.network.calls import NO_SPACE_ATTEMPTS, Calls
 from kvdb.client.network.exchange import HTTPRequest
+from kvdb.client.network.hosts.address_order import AddressOrder
 from kvdb.client.network.on_reactor import ReactorTransport
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.settings import Clock

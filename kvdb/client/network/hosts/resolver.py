@@ -2,7 +2,7 @@
 A name resolver for a reactor that does not use the reactor's thread pool.
 
 Twisted's own resolver does, so ten lookups that hang block all other names, and the
-reactor waits for them when it stops.  See `kvdb.client.network.lookups`.
+reactor waits for them when it stops.  See `kvdb.client.network.hosts.lookups`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from twisted.internet.interfaces import (
 )
 from zope.interface import implementer
 
-from kvdb.client.network.lookups import Lookups, Outcome, TooManyLookups
+from kvdb.client.network.hosts.lookups import Lookups, Outcome, TooManyLookups
 
 _ADDRESS_TYPES: Final = {socket.AF_INET: IPv4Address, socket.AF_INET6: IPv6Address}
 

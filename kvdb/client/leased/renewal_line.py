@@ -1,0 +1,140 @@
+"""
+Keeps a client's renewals independent of new connections, which may wait behind the
+handshakes of a whole fleet.  `kvdb.client.network.pool` reserves open ones for them.
+
+Rules:
+
+* a renewal that finds no open connection opens one, and also waits in line.  When its
+  turn comes first, it is sent on the connection that has become free as well;
+* a lease has one place in line, which its newest renewal takes.  So the renewals that
+  are sent beside a slow one do not lengthen the line;
+* a renewal that is given up keeps its connection, because a response or a handshake may
+  be about to arrive.  It sends nothing more, and never delays a new attempt.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred
+
+from kvdb.client.leased.tasks import Tasks, is_discarded
+from kvdb.client.network.calls import Attempts, Calls
+from kvdb.client.network.exchange import (
+    IDLE_CONNECTIONS,
+    Exchange,
+    HTTPRequest,
+    HTTPResponse,
+)
+from kvdb.client.operations.renewal import renewal_request
+
+ABANDONED_SECONDS: Final = 60.0
+"""Seconds after which the connection of a renewal that was given up is closed."""
+
+MAX_ABANDONED: Final = IDLE_CONNECTIONS
+"""The most responses that a client awaits for renewals that it has given up."""
+
+MAX_ABANDONED_HANDSHAKES: Final = 1
+"""
+The most new connections that a client keeps for renewals that it has given up.  Later
+ones are closed: they are further back in a member's queue, and each costs a handshake.
+"""
+
+Send = Callable[[Attempts], Coroutine[Any, Any, HTTPResponse]]
+"""Makes the call for the request of some `Attempts`, and returns its response."""
+
+
+class _RenewalAttempts(Attempts):
+    """The attempts of a renewal, which passes those that it gives up to `keep`."""
+
+    is_awaited = False
+
+    def __init__(
+        self, request: HTTPRequest, keep: Callable[[Exchange[Any]], bool]
+    ) -> None:
+        super().__init__(request)
+        self._keep = keep
+
+    def abandon(self, exchange: Exchange[Any]) -> bool:
+        return exchange.is_sent if self._keep(exchange) else exchange.abort()
+
+
+class RenewalLine:
+    """Shares the connections of one client among the renewals of its leases."""
+
+    def __init__(self, calls: Calls, tasks: Tasks) -> None:
+        self._calls = calls
+        self._tasks = tasks
+        # For each lease, its newest renewal and the function that sends it again.
+        self._line: dict[str, tuple[Attempts, Callable[[], object]]] = {}
+        self._abandoned: set[Exchange[Any]] = set()
+
+    async def renew(
+        self, lease: str, send: Send, *, is_routine: bool = False
+    ) -> HTTPResponse:
+        """
+        Renew `lease` with `send`, and return the response.  If a connection becomes
+        free while that waits for a new one, `send` runs a second time beside the first.
+
+        @param is_routine: whether a member may let the first request wait.
+        @raise ClientError: the call that has ended first has failed.
+        """
+        running: list[Deferred[None]] = []
+        is_cancelled = False
+
+        def cancel(_: object) -> None:
+            nonlocal is_cancelled
+            is_cancelled = True
+            running[0].cancel()  # its outcome may name the errors of its attempts
+
+        def end(result: Any) -> None:
+            if not outcome.called:
+                outcome.callback(result)
+
+        def start(request: HTTPRequest) -> Attempts:
+            attempts = _RenewalAttempts(request, self._keep)
+            running.append(Deferred.fromCoroutine(send(attempts)).addBoth(end))
+            return attempts
+
+        outcome: Deferred[HTTPResponse] = Deferred(cancel)
+        first = start(renewal_request(lease, is_routine=is_routine))
+        place = self._line[lease] = first, lambda: start(renewal_request(lease))
+        try:
+            return await outcome
+        finally:
+            if self._line.get(lease) is place:
+                del self._line[lease]
+            if not is_discarded():
+                for call in running:
+                    call.cancel()
+                # The next in line may be a renewal that is about to be cancelled too.
+                if not is_cancelled:
+                    self._offer_connection()
+
+    def _offer_connection(self) -> None:
+        """Send the first renewal in line again, if a connection is free for it."""
+        for lease, (attempts, send_again) in self._line.items():
+            if attempts.waits_for_connection:
+                if self._calls.reserve_connection() is not None:
+                    del self._line[lease]
+                    send_again()
+                return
+
+    def _keep(self, exchange: Exchange[Any]) -> bool:
+        """Let a renewal that is given up end in the background, if there is room."""
+        alike = sum(one.is_accepted == exchange.is_accepted for one in self._abandoned)
+        most = MAX_ABANDONED if exchange.is_accepted else MAX_ABANDONED_HANDSHAKES
+        if alike >= most or is_discarded() or not exchange.withdraw():
+            return False
+        self._abandoned.add(exchange)
+        self._tasks.start(self._finish(exchange))
+        return True
+
+    async def _finish(self, exchange: Exchange[Any]) -> None:
+        try:
+            await self._calls.transport.wait((exchange,), ABANDONED_SECONDS)
+        finally:
+            self._abandoned.discard(exchange)
+            exchange.abort()
+        self._offer_connection()
