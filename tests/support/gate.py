@@ -26,6 +26,7 @@ class Gate:
     @ivar opened: how many connections clients have opened.
     @ivar waiting: how many of those wait, and have not been closed by their clients.
     @ivar relayed: the targets of those that have passed, in order.
+    @ivar left: the targets of those that have been closed since.
     """
 
     def __init__(
@@ -35,6 +36,7 @@ class Gate:
         self.delay = 0.0
         self.opened = self.waiting = 0
         self.relayed: list[int] = []
+        self.left: list[int] = []
         self._targets = itertools.cycle(targets)
         self._loop = loop
         self._is_open = asyncio.Event()
@@ -67,9 +69,10 @@ class Gate:
                 return
             self.relayed.append(target := next(self._targets))
             far_reader, far_writer = await asyncio.open_connection("127.0.0.1", target)
-            await asyncio.gather(
-                self._copy(reader, far_writer, first), self._copy(far_reader, writer)
-            )
+            answering = asyncio.ensure_future(self._copy(far_reader, writer))
+            await self._copy(reader, far_writer, first)
+            self.left.append(target)
+            await answering
 
     async def _wait(self, reader: asyncio.StreamReader) -> bytes | None:
         """Wait for admission; return what has arrived, or None if the client left."""

@@ -15,11 +15,12 @@ Rules:
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 
-from kvdb.client.leased.tasks import Tasks, is_discarded
+from kvdb.client.leased.tasks import Task, Tasks, is_discarded
 from kvdb.client.network.calls import Attempts, Calls
 from kvdb.client.network.exchange import (
     IDLE_CONNECTIONS,
@@ -31,6 +32,12 @@ from kvdb.client.operations.renewal import renewal_request
 
 ABANDONED_SECONDS: Final = 60.0
 """Seconds after which the connection of a renewal that was given up is closed."""
+
+RELEASED_SECONDS: Final = 1.0
+"""
+Seconds after the end of a lease's renewals until the connections of the unanswered ones
+are closed.  Otherwise a member that hangs would renew the lease when it recovers.
+"""
 
 MAX_ABANDONED: Final = IDLE_CONNECTIONS
 """The most responses that a client awaits for renewals that it has given up."""
@@ -68,7 +75,8 @@ class RenewalLine:
         self._tasks = tasks
         # For each lease, its newest renewal and the function that sends it again.
         self._line: dict[str, tuple[Attempts, Callable[[], object]]] = {}
-        self._abandoned: set[Exchange[Any]] = set()
+        # For each renewal that is given up, its lease and the task that awaits it.
+        self._abandoned: dict[Exchange[Any], tuple[str, Task[None]]] = {}
 
     async def renew(
         self, lease: str, send: Send, *, is_routine: bool = False
@@ -93,7 +101,7 @@ class RenewalLine:
                 outcome.callback(result)
 
         def start(request: HTTPRequest) -> Attempts:
-            attempts = _RenewalAttempts(request, self._keep)
+            attempts = _RenewalAttempts(request, partial(self._keep, lease))
             running.append(Deferred.fromCoroutine(send(attempts)).addBoth(end))
             return attempts
 
@@ -112,6 +120,12 @@ class RenewalLine:
                 if not is_cancelled:
                     self._offer_connection()
 
+    def release(self, lease: str) -> None:
+        """Note that `lease` is not to be renewed any more."""
+        for exchange, (its_lease, task) in self._abandoned.items():
+            if its_lease == lease and exchange.is_sent and not is_discarded():
+                self._tasks.start(_stop_soon(task))
+
     def _offer_connection(self) -> None:
         """Send the first renewal in line again, if a connection is free for it."""
         for lease, (attempts, send_again) in self._line.items():
@@ -121,20 +135,24 @@ class RenewalLine:
                     send_again()
                 return
 
-    def _keep(self, exchange: Exchange[Any]) -> bool:
+    def _keep(self, lease: str, exchange: Exchange[Any]) -> bool:
         """Let a renewal that is given up end in the background, if there is room."""
         alike = sum(one.is_accepted == exchange.is_accepted for one in self._abandoned)
         most = MAX_ABANDONED if exchange.is_accepted else MAX_ABANDONED_HANDSHAKES
         if alike >= most or is_discarded() or not exchange.withdraw():
             return False
-        self._abandoned.add(exchange)
-        self._tasks.start(self._finish(exchange))
+        self._abandoned[exchange] = lease, self._tasks.start(self._finish(exchange))
         return True
 
     async def _finish(self, exchange: Exchange[Any]) -> None:
         try:
             await self._calls.transport.wait((exchange,), ABANDONED_SECONDS)
         finally:
-            self._abandoned.discard(exchange)
+            self._abandoned.pop(exchange, None)
             exchange.abort()
         self._offer_connection()
+
+
+async def _stop_soon(task: Task[None]) -> None:
+    if not await task.ended.wait(RELEASED_SECONDS):
+        await task.stop()

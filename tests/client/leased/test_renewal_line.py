@@ -40,7 +40,8 @@ class Handler(BaseHTTPRequestHandler):
         self.respond(member.status, json.dumps(answer).encode())
 
     def do_PUT(self):
-        self.respond(200, b"")
+        refusals = self.server.refusals
+        self.respond(refusals.pop() if refusals else 200, b"")
 
     do_DELETE = do_GET = do_PUT
 
@@ -82,6 +83,7 @@ class Site:
         member.ids, member.renewed = itertools.count(1), []
         member.status, member.may_renew = 200, threading.Event()
         member.may_renew.set()
+        member.refusals = []  # the statuses for the next puts
         if context is not None:
             member.socket = context.wrap_socket(
                 member.socket, server_side=True, do_handshake_on_connect=False
@@ -195,8 +197,43 @@ def test_one_failed_renewal_leaves_a_bad_member_behind_one_address(kind, fault, 
         else:
             bad.status = 503
         until(lambda: len(good.renewed) >= 2, "the other member renews the lease")
-        assert (bad.renewed, one.gate.opened) == ([lease.id], 2)
+        # A connection that has refused is tried once more, beside the new one.
+        assert (len(bad.renewed), one.gate.opened) == (1 + (fault == "refuses"), 2)
         assert not lease.is_lost
+
+
+@over_all_clients
+def test_a_renewal_does_not_wait_for_a_member_that_a_call_has_left(kind, site):
+    with site(kind, timeout=TTL, attempt_timeout=TTL) as one:
+        client, run = one.holder.client, one.holder.run
+        hung, other = one.members
+        lease = run(client.create_lease, TTL)
+        hung.may_renew.clear()
+        hung.refusals, other.refusals = [503], [503]
+        run(client.put, "/k", "")  # its third connection serves
+        run(client.renew_lease, lease)
+        assert other.renewed == [lease]
+
+
+@over_all_clients
+def test_a_member_that_refuses_for_a_while_costs_no_connection(kind, site):
+    with site(kind) as one:
+        member, lease = one.members[0], one.lease()
+        one.gate.shut()
+        member.status = 503
+        until(lambda: one.gate.waiting, "a renewal was refused")
+        member.status = 200
+        outlast_ttl(lease)
+
+
+@over_all_clients
+def test_a_hung_member_cannot_renew_a_lease_long_after_its_block(kind, site):
+    with site(kind) as one:
+        lease, (hung, other) = one.lease(), one.members
+        hung.may_renew.clear()
+        until(lambda: other.renewed, "the other member renews the lease")
+        one.holder.exit(lease)
+        until(lambda: hung.server_port in one.gate.left, "it is left", seconds=20)
 
 
 @over_all_clients

@@ -35,11 +35,17 @@ def kept(pool, purpose, status=200):
 
 
 @pytest.mark.parametrize("purpose", [NEW_LEASE, RENEWAL])
-def test_only_a_renewal_takes_or_closes_a_reserved_connection(pool, purpose):
-    reserved, shared = kept(pool, purpose), kept(pool, CALL)
-    pool.leave(CALL, begun=1)
-    assert shared.is_closed
+def test_only_a_renewal_takes_a_reserved_connection(pool, purpose):
+    reserved = kept(pool, purpose)
     assert pool.take(CALL) is pool.take(NEW_LEASE) is None
+    assert pool.take(RENEWAL) is reserved
+
+
+def test_a_failure_makes_a_reserved_connection_a_suspect(pool):
+    reserved, shared = kept(pool, RENEWAL), kept(pool, CALL)
+    pool.leave(begun=1)
+    assert (shared.is_closed, pool.reserve(), pool.take(RENEWAL)) == (True, False, None)
+    assert pool.reserve(is_suspect=True)
     assert pool.take(RENEWAL) is reserved
 
 
@@ -48,12 +54,12 @@ def test_a_renewal_takes_a_shared_connection_if_no_reserved_one_is_idle(pool):
     assert [pool.take(RENEWAL) for _ in range(3)] == [reserved, shared, None]
 
 
-def test_a_failed_renewal_spares_the_connections_that_have_served_since(pool, clock):
-    earlier = kept(pool, RENEWAL)
+def test_a_failure_spares_the_connections_that_have_served_since(pool, clock):
+    kept(pool, RENEWAL)
     clock.advance(2)
     later = kept(pool, RENEWAL)
-    pool.leave(RENEWAL, begun=1)
-    assert (earlier.is_closed, pool.take(RENEWAL)) == (True, later)
+    pool.leave(begun=1)
+    assert [pool.take(RENEWAL), pool.take(RENEWAL)] == [later, None]
 
 
 def test_a_renewal_of_an_ended_lease_keeps_its_connection_reserved(pool):
@@ -61,8 +67,9 @@ def test_a_renewal_of_an_ended_lease_keeps_its_connection_reserved(pool):
     assert (pool.take(CALL), pool.take(RENEWAL)) == (None, connection)
 
 
-def test_a_connection_that_has_refused_a_renewal_is_closed(pool):
-    assert kept(pool, RENEWAL, 503).is_closed
+def test_a_connection_that_has_refused_a_renewal_is_a_suspect(pool):
+    kept(pool, RENEWAL, 503)
+    assert (pool.reserve(), pool.reserve(is_suspect=True)) == (False, True)
 
 
 def test_one_lock_after_another_needs_two_connections(pool):
@@ -82,19 +89,19 @@ def test_a_new_lease_has_a_connection_that_lasts_until_its_renewal(pool, clock):
 
 
 def test_a_call_never_gets_a_connection_to_the_member_that_it_has_left(pool):
-    suspect = kept(pool, NEW_LEASE)
-    pool.leave(CALL, begun=0)
     kept(pool, NEW_LEASE)
-    assert suspect.is_closed
+    pool.leave(begun=0)
+    kept(pool, NEW_LEASE)
+    assert pool.take(CALL) is None
 
 
 @pytest.mark.parametrize("purpose", [CALL, RENEWAL])
 def test_the_idle_connections_are_bounded(pool, purpose):
     connections = [kept(pool, purpose) for _ in range(IDLE_CONNECTIONS + 1)]
-    assert [one for one in connections if one.is_closed] == connections[-1:]
+    assert [one for one in connections if one.is_closed] == connections[:1]
 
 
 def test_closing_also_closes_the_connections_that_come_back(pool):
-    idle = [kept(pool, CALL), kept(pool, RENEWAL)]
+    idle = [kept(pool, CALL), kept(pool, RENEWAL), kept(pool, RENEWAL, 503)]
     pool.close()
     assert all(one.is_closed for one in [*idle, *(kept(pool, one) for one in Purpose)])
