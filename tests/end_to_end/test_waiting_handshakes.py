@@ -8,6 +8,7 @@ three clients side by side.
 import contextlib
 import signal
 import threading
+import time
 from functools import partial
 
 import pytest
@@ -57,6 +58,16 @@ class Fleet:
     def open(self):
         for gate in self.gates:
             gate.open()
+
+    @contextlib.contextmanager
+    def frozen(self):
+        for member in self.members:
+            member.signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            for member in self.members:
+                member.signal(signal.SIGCONT)
 
     def enter(self, one, make):
         """Enter a block, which is left at the test's end, once the gates are open."""
@@ -121,25 +132,37 @@ def test_watches_and_calls_take_no_connection_that_renewals_need(run_fleet):
 @in_thread
 def test_registrations_outlast_a_freeze_without_a_new_connection(run_fleet):
     with run_fleet() as fleet:
-        registered = [
-            fleet.enter(one, partial(registration, number))
-            for number, one in enumerate(fleet.join())
-        ]
+        registered, others = [], []
+        for number, one in enumerate(fleet.join()):
+            # This lease's renewal comes first, and so takes the connection.
+            others.append((one, one.enter(lease)))
+            registered.append(fleet.enter(one, partial(registration, number)))
         keys = fleet.keys()
         fleet.shut()
-        for member in fleet.members:
-            member.signal(signal.SIGSTOP)
-        try:
+        with fleet.frozen():
             until(lambda: not any(one.is_registered for one in registered), "all doubt")
-        finally:
-            for member in fleet.members:
-                member.signal(signal.SIGCONT)
+            until(lambda: all(kept.is_lost for _, kept in others), "all are lost")
+            for one, kept in others:
+                one.exit(kept)
+            later = time.monotonic() + TTL / 2
+            until(lambda: time.monotonic() > later, "their connections could be closed")
         # A lease that begins after the freeze outlives those that nobody has renewed.
         url = f"https://127.0.0.1:{fleet.members[0].port}"
         with sync.Client(url, timeout=PATIENCE, **fleet.login) as client:
             client.put("/app/clock", "", lease=client.create_lease(TTL + 3))
         until(lambda: len(fleet.keys()) <= len(keys), "a whole TTL has passed")
         assert fleet.keys() == keys
+
+
+@in_thread
+def test_renewals_do_not_fill_the_queues_of_frozen_members(run_fleet):
+    with run_fleet() as fleet:
+        leases = [fleet.enter(one, lease) for one in fleet.join()]
+        opened = sum(gate.opened for gate in fleet.gates)
+        with fleet.frozen():
+            until(lambda: all(one.is_lost for one in leases), "all are lost")
+        opened = sum(gate.opened for gate in fleet.gates) - opened
+        assert opened <= len(leases) * len(fleet.members)
 
 
 @pytest.mark.parametrize("program", ["haproxy", "nginx"])

@@ -6,6 +6,8 @@ Rules:
 
 * a renewal that finds no open connection opens one, and also waits in line.  When its
   turn comes first, it is sent on the connection that has become free as well;
+* while no member serves and a handshake is pending at each, a renewal in the background
+  only waits in line.  Its own connection would be further back in the same queues;
 * a lease has one place in line, which its newest renewal takes.  So the renewals that
   are sent beside a slow one do not lengthen the line;
 * a renewal that is given up keeps its connection, because a response or a handshake may
@@ -21,7 +23,7 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 
 from kvdb.client.leased.tasks import Task, Tasks, is_discarded
-from kvdb.client.network.calls import Attempts, Calls
+from kvdb.client.network.calls import MAX_OVERLAP, Attempts, Calls
 from kvdb.client.network.exchange import (
     IDLE_CONNECTIONS,
     Exchange,
@@ -36,7 +38,8 @@ ABANDONED_SECONDS: Final = 60.0
 RELEASED_SECONDS: Final = 1.0
 """
 Seconds after the end of a lease's renewals until the connections of the unanswered ones
-are closed.  Otherwise a member that hangs would renew the lease when it recovers.
+are closed, unless another lease waits for one.  Otherwise a member that hangs would
+renew the lease when it recovers.
 """
 
 MAX_ABANDONED: Final = IDLE_CONNECTIONS
@@ -74,18 +77,25 @@ class RenewalLine:
         self._calls = calls
         self._tasks = tasks
         # For each lease, its newest renewal and the function that sends it again.
-        self._line: dict[str, tuple[Attempts, Callable[[], object]]] = {}
+        self._line: dict[str, tuple[Attempts | None, Callable[[], object]]] = {}
+        self._in_flight: set[Attempts] = set()
         # For each renewal that is given up, its lease and the task that awaits it.
         self._abandoned: dict[Exchange[Any], tuple[str, Task[None]]] = {}
 
     async def renew(
-        self, lease: str, send: Send, *, is_routine: bool = False
+        self,
+        lease: str,
+        send: Send,
+        *,
+        is_routine: bool = False,
+        may_wait: bool = False,
     ) -> HTTPResponse:
         """
         Renew `lease` with `send`, and return the response.  If a connection becomes
         free while that waits for a new one, `send` runs a second time beside the first.
 
         @param is_routine: whether a member may let the first request wait.
+        @param may_wait: whether it may do nothing but wait in line, without a timeout.
         @raise ClientError: the call that has ended first has failed.
         """
         running: list[Deferred[None]] = []
@@ -94,19 +104,26 @@ class RenewalLine:
         def cancel(_: object) -> None:
             nonlocal is_cancelled
             is_cancelled = True
-            running[0].cancel()  # its outcome may name the errors of its attempts
+            if running:
+                running[0].cancel()  # its outcome may name the errors of its attempts
 
-        def end(result: Any) -> None:
+        def end(result: Any, attempts: Attempts) -> None:
+            self._in_flight.discard(attempts)
             if not outcome.called:
                 outcome.callback(result)
 
         def start(request: HTTPRequest) -> Attempts:
             attempts = _RenewalAttempts(request, partial(self._keep, lease))
-            running.append(Deferred.fromCoroutine(send(attempts)).addBoth(end))
+            self._in_flight.add(attempts)
+            running.append(
+                Deferred.fromCoroutine(send(attempts)).addBoth(end, attempts)
+            )
             return attempts
 
         outcome: Deferred[HTTPResponse] = Deferred(cancel)
-        first = start(renewal_request(lease, is_routine=is_routine))
+        first = None
+        if not (may_wait and self._can_only_wait()):
+            first = start(renewal_request(lease, is_routine=is_routine))
         place = self._line[lease] = first, lambda: start(renewal_request(lease))
         try:
             return await outcome
@@ -120,20 +137,51 @@ class RenewalLine:
                 if not is_cancelled:
                     self._offer_connection()
 
+    def _can_only_wait(self) -> bool:
+        """Whether a renewal has no open connection, and a new one would not help."""
+        calls = self._calls
+        urls = calls.endpoints.urls
+        # Fewer endpoints may be load balancers, which send each try to another member.
+        if len(urls) < MAX_OVERLAP or not calls.back_off.is_unserved:
+            return False
+        pending = {
+            one.latest.endpoint
+            for one in self._in_flight
+            if one.latest
+            and one.waits_for_connection
+            and not one.latest.exchange.outcome
+        }
+        return len(pending) == len(urls) and not any(
+            calls.transport.reserve(url)
+            or calls.transport.reserve(url, is_suspect=True)
+            for url in urls
+        )
+
     def release(self, lease: str) -> None:
         """Note that `lease` is not to be renewed any more."""
         for exchange, (its_lease, task) in self._abandoned.items():
             if its_lease == lease and exchange.is_sent and not is_discarded():
-                self._tasks.start(_stop_soon(task))
+                self._tasks.start(self._stop_soon(task))
+
+    async def _stop_soon(self, task: Task[None]) -> None:
+        while not await task.ended.wait(RELEASED_SECONDS):
+            # In an outage, it may hold the only connection of the other leases.
+            if self._first_waiting() is None:
+                await task.stop()
+
+    def _first_waiting(self) -> str | None:
+        """Return the first lease in line whose renewal has no connection."""
+        for lease, (attempts, _) in self._line.items():
+            if attempts is None or attempts.waits_for_connection:
+                return lease
+        return None
 
     def _offer_connection(self) -> None:
         """Send the first renewal in line again, if a connection is free for it."""
-        for lease, (attempts, send_again) in self._line.items():
-            if attempts.waits_for_connection:
-                if self._calls.reserve_connection() is not None:
-                    del self._line[lease]
-                    send_again()
-                return
+        lease = self._first_waiting()
+        if lease is not None and self._calls.reserve_connection() is not None:
+            _, send_again = self._line.pop(lease)
+            send_again()
 
     def _keep(self, lease: str, exchange: Exchange[Any]) -> bool:
         """Let a renewal that is given up end in the background, if there is room."""
@@ -151,8 +199,3 @@ class RenewalLine:
             self._abandoned.pop(exchange, None)
             exchange.abort()
         self._offer_connection()
-
-
-async def _stop_soon(task: Task[None]) -> None:
-    if not await task.ended.wait(RELEASED_SECONDS):
-        await task.stop()
