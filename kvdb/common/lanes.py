@@ -32,8 +32,10 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from attrs import define, field
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from kvdb.common.tasks import Wait, wait_for
 
 LANE_SECONDS: Final = 0.01
 """How long one kind of work may run in a turn of the reactor.  It is long enough for a
@@ -123,9 +125,9 @@ class Lane:
         """Return how many pieces of work wait for a later turn."""
         return len(self._waiting)
 
-    def turn(self) -> Deferred[None]:
-        """Return a Deferred that fires when the lane has time, which may be at once."""
-        return self.later_turn() if self.is_over() else succeed(None)
+    def turn(self) -> Wait[None]:
+        """In a task, wait until the lane has time, which may be at once."""
+        return wait_for(self.later_turn() if self.is_over() else None)
 
     def later_turn(self) -> Deferred[None]:
         """Return a Deferred that fires when the lane has time in a later turn."""

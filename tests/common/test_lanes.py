@@ -17,8 +17,9 @@ from twisted.internet.testing import StringTransport
 
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.common.lanes import LANE_SECONDS, Lane, time_limit
+from kvdb.common.tasks import start
 from kvdb.database import Selection
-from kvdb.etcd.calls import Caller
+from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.messages import RangeRequest, RequestOp, TxnRequest
 from kvdb.etcd.services.kv import KV
 from kvdb.etcd.transactions.txn import Txn
@@ -72,7 +73,7 @@ def test_a_queue_is_served_in_order_even_if_each_piece_overruns():
         done.append(number)
 
     for number in range(6):
-        lane.turn().addCallback(work, number)
+        start(lane.turn()).addCallback(work, number)
     for count in range(2, 7):
         assert done == list(range(count))
         turn(clock)
@@ -149,18 +150,17 @@ def test_a_cached_key_overtakes_cold_ones_in_etcds_api(monkeypatch, in_transacti
         request = RangeRequest(key=key, serializable=True)
         if in_transaction:
             steps = [RequestOp(request_range=request)]
-            return Txn(kv).txn(TxnRequest(success=steps), Caller({}, ""))
-        return kv.range(request, Caller({}, ""))
+            return call_unary(Txn(kv).txn, TxnRequest(success=steps), Caller({}, ""))
+        return call_unary(kv.range, request, Caller({}, ""))
 
     keys = [b"/%d" % number for number in range(HERD)]
     calls = slow_down(monkeypatch, clock, MemoryEngine, "get")
     herd = [read(key) for key in keys]
-    assert b"/hot" in read(b"/hot")
+    assert b"/hot" in read(b"/hot").result
     assert len(calls) <= MOST
     clock.advance(0)
     for key, response in zip(keys, herd, strict=True):
-        data = response.result if isinstance(response, Deferred) else response
-        assert key in data and bytes(5000) in data
+        assert key in response.result and bytes(5000) in response.result
 
 
 def test_a_barrier_releases_its_reads_in_order_over_several_turns():

@@ -6,12 +6,9 @@ import base64
 import os
 from typing import Any
 
-from twisted.internet.defer import Deferred
-
 from kvdb.access.guard import Guard
 from kvdb.common.lanes import Turns
-from kvdb.etcd.calls import Caller
-from kvdb.etcd.errors import EtcdError
+from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.messages import METHODS, AuthenticateRequest
 from kvdb.etcd.server import make_services
 from tests.support.access_files import Beside
@@ -40,14 +37,9 @@ class Member:
         token = more.pop("token", None)
         metadata = {} if token is None else {"token": token}
         caller = Caller(metadata, "192.0.2.1", **more)
-        try:
-            made = self.services[f"etcdserverpb.{name}"](request, caller)
-        except EtcdError as error:
-            return error
-        if not isinstance(made, Deferred):
-            return made
         found: list[Any] = []
-        made.addBoth(found.append)
+        service = self.services[f"etcdserverpb.{name}"]
+        call_unary(service, request, caller).addBoth(found.append)
         self.server.clock.pump([0.01] * 5)
         [result] = found
         if isinstance(result, bytes):

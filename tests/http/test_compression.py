@@ -10,6 +10,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from kvdb.common.lanes import TURN_SECONDS, Turns
+from kvdb.common.tasks import start
 from kvdb.http.compression import (
     MAX_CONCURRENT_COMPRESSIONS,
     MIN_BYTES,
@@ -84,7 +85,7 @@ def test_a_turn_is_shared() -> None:
     clock = Clock()
     compression = Compression(Turns(cast(Any, Ticking(clock, TURN_SECONDS / 4))))
     body = bytes(range(256)) * (10 * SLICE_BYTES // 256)
-    done = compression.compress(Response(200, body))
+    done = start(compression.compress(Response(200, body)))
     assert not done.called, "it all was done in one turn"
     clock.advance(0)
     made: Any = done.result
@@ -96,7 +97,9 @@ def test_only_some_are_compressed_at_the_same_time() -> None:
     slow = Ticking(Clock(), TURN_SECONDS * 2)
     compression = Compression(Turns(cast(Any, slow)))
     made = Response(200, bytes(MIN_BYTES))
-    running = [compression.compress(made) for _ in range(MAX_CONCURRENT_COMPRESSIONS)]
+    running = [
+        start(compression.compress(made)) for _ in range(MAX_CONCURRENT_COMPRESSIONS)
+    ]
     assert not compression.pays_for(made, "gzip")
     for one in running:
         one.addErrback(lambda _: None)

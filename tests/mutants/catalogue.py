@@ -64,7 +64,7 @@ MUTANTS: Final = (
     Mutant(
         "confirmations: a member that is cut off confirms a watch",
         "rest/confirmations.py",
-        "yield lambda task: self._database.read_for(task, is_urgent=True)",
+        "await completion_of(partial(self._database.read_for, is_urgent=True))",
         "pass",
         seed=3,
     ),
@@ -281,7 +281,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "overload: a read goes on after its client has hung up",
-        "http/tasks.py",
+        "common/tasks.py",
         "self.errback(CancelledError())",
         "pass",
         tests="tests/common/test_lanes.py -k left_at",
@@ -352,15 +352,15 @@ MUTANTS: Final = (
     Mutant(
         "floods: renewals wait behind the writes of clients",
         "node/requests.py",
-        "priority = RENEWAL if type(command) in _RENEWALS else OWN",
+        "priority = LEASE_RENEWAL if type(command) in _RENEWALS else OWN",
         "priority = Priority.CLIENT if type(command) in _RENEWALS else OWN",
         seed=86,
     ),
     Mutant(
         "floods: the release of a lock is refused",
         "node/requests.py",
-        "is_release = proposals.is_release(command)",
-        "is_release = False",
+        "is_unlock = proposals.is_unlock(command)",
+        "is_unlock = False",
         tests="tests/simulation/test_floods.py -k released",
     ),
     # Additions, kept leases and the marks of expiries.
@@ -1090,8 +1090,8 @@ MUTANTS: Final = (
     Mutant(
         "a change is proposed with the checks from when it was queued",
         "node/writes/proposals.py",
-        "            one.data = renew()\n",
-        "            one.data = one.data or renew()\n",
+        "            one.data = reencode()\n",
+        "            one.data = one.data or reencode()\n",
         tests="tests/node/writes/test_proposals.py tests/node/members",
     ),
     Mutant(
@@ -1730,8 +1730,8 @@ MUTANTS: Final = (
     Mutant(
         "a read over HTTP skips its read barrier",
         "rest/context.py",
-        "None if request.has_passed_barrier else self.database.read_for",
-        "None",
+        "if request.has_passed_barrier:",
+        "if True:",
         seed=5,
     ),
     Mutant(
@@ -1875,8 +1875,7 @@ MUTANTS: Final = (
     Mutant(
         "access: a member that lags checks rights without a read barrier",
         "rest/authorization.py",
-        "        yield guard.confirm("
-        "endpoint is not None and endpoint.handler is leases.renew)\n",
+        "        await wait_for(guard.confirm(is_renewal))\n",
         "",
         tests="tests/etcd/services/test_auth.py",
     ),
@@ -2343,7 +2342,7 @@ MUTANTS: Final = (
         "a watch over HTTP delivers while its response waits to begin",
         "rest/handlers/watch.py",
         "    reader.watch.pause()\n",
-        "    yield context.database.read_barrier()\n",
+        "    await context.database.read_barrier()\n",
         seed=41,
     ),
     Mutant(
@@ -2628,7 +2627,7 @@ MUTANTS: Final = (
     Mutant(
         "forwarded renewal: checked without a read barrier",
         "queries/forwarded_renewals.py",
-        "yield rights_barrier(self._database, guard, is_urgent=True)",
+        "await wait_for(rights_barrier(self._database, guard, is_urgent=True))",
         "pass",
         tests="tests/queries/test_forwarded_renewals.py",
     ),

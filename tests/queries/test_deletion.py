@@ -11,6 +11,7 @@ from twisted.internet.task import Clock
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.common.lanes import Turns
+from kvdb.common.tasks import start
 from kvdb.database import DatabaseError, NoSpaceForHistory, OutcomeUnknown, Unavailable
 from kvdb.queries import deletion as deletion_module
 from kvdb.queries.deletion import Deletions, delete_range, end_lease
@@ -224,17 +225,17 @@ def test_a_finished_deletion_leaves_its_place_to_the_next(
 
 def test_an_error_tells_whether_keys_of_a_lease_were_deleted(database: Failing) -> None:
     database.left = 0
-    assert type(result(end_lease(database, 7))) is Unavailable
+    assert type(result(start(end_lease(database, 7)))) is Unavailable
     database.left = 1
-    assert type(result(end_lease(database, 7))) is OutcomeUnknown
+    assert type(result(start(end_lease(database, 7)))) is OutcomeUnknown
     database.left = database.failure = None
-    assert result(end_lease(database, 7)).status is OutcomeStatus.DONE
-    assert result(end_lease(database, 7)).status is OutcomeStatus.NOT_FOUND
+    assert result(start(end_lease(database, 7))).status is OutcomeStatus.DONE
+    assert result(start(end_lease(database, 7))).status is OutcomeStatus.NOT_FOUND
 
 
 def test_the_leader_may_end_the_rest_of_a_lease(database: Failing) -> None:
     database.hold = True
-    ended = end_lease(database, 7)
+    ended = start(end_lease(database, 7))
     [waiting] = database.held
     database.hold = False
     database.write(EndLease(7))

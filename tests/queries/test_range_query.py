@@ -15,6 +15,7 @@ from twisted.python.failure import Failure
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.common.lanes import Turns
+from kvdb.common.tasks import start
 from kvdb.queries import range_query
 from kvdb.queries.deletion import delete_range
 from kvdb.queries.range_query import (
@@ -59,7 +60,7 @@ def run(
 ) -> tuple[RangeResult, int]:
     clock = SlowClock()
     view = database.store.open_range()
-    result, turns = finish(clock, run_query(query, view, Turns(clock), encode))
+    result, turns = finish(clock, start(run_query(query, view, Turns(clock), encode)))
     if not isinstance(result, RangeResult):
         result.raiseException()
     return result, turns
@@ -228,7 +229,9 @@ def test_a_cancelled_query_releases_its_view() -> None:
     database = LocalDatabase()
     fill(database, 1000)
     clock = SlowClock()
-    done = run_query(RangeQuery(ALL_KEYS), database.store.open_range(), Turns(clock))
+    done = start(
+        run_query(RangeQuery(ALL_KEYS), database.store.open_range(), Turns(clock))
+    )
     assert database.store.open_ranges
     done.addErrback(lambda _: None)
     done.cancel()
@@ -283,13 +286,13 @@ def test_sorted_results_share_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     memory, clock = SortMemory(400_000), SlowClock()
     turns = Turns(clock)
     both = [
-        run_query(query, database.store.open_range(), turns, memory=memory)
+        start(run_query(query, database.store.open_range(), turns, memory=memory))
         for _ in range(2)
     ]
     results = [finish(clock, one)[0] for one in both]
     assert [isinstance(one, RangeResult) for one in results].count(True) == 1
     assert any(isinstance(one, Failure) and one.check(NoMemory) for one in results)
     assert memory.left == 400_000
-    alone = run_query(query, database.store.open_range(), turns, memory=memory)
+    alone = start(run_query(query, database.store.open_range(), turns, memory=memory))
     assert len(finish(clock, alone)[0].records) == 1000
     assert not database.store.open_ranges

@@ -41,4 +41,6 @@ async def tell_members(
     try:
         await Asker(host.reactor, exchanges, urls).ask(request, TELL_SECONDS)
     finally:
-        await exchanges.close()
+        # This also runs if the coroutine is garbage collected, and must not wait then.
+        closed = exchanges.close()
+    await closed

@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from kvdb.common.tasks import start
 from kvdb.database import CompactedRevision
 from kvdb.etcd.backend import Backend
 from kvdb.etcd.calls import Caller
@@ -52,7 +53,7 @@ class World:
     def begin(self, done: Deferred[Any]) -> list[Any]:
         """A list that gets the result, or the text of the error."""
         results: list[Any] = []
-        done.addBoth(results.append)
+        (done if isinstance(done, Deferred) else start(done)).addBoth(results.append)
         self.run(0.1)
         return results
 
@@ -137,7 +138,7 @@ def test_a_repeated_unlock_reports_the_current_revision(world: World) -> None:
 def test_a_cancelled_lock_gives_up_its_place(world: World) -> None:
     locks = Locks(world.backend)
     world.result(locks.lock(LockRequest(name=b"l", lease=world.lease(1)), CALLER))
-    waiting = locks.lock(LockRequest(name=b"l", lease=world.lease(2)), CALLER)
+    waiting = start(locks.lock(LockRequest(name=b"l", lease=world.lease(2)), CALLER))
     results = world.begin(waiting)
     assert world.database.store.get(b"l/2") is not None
     waiting.cancel()
@@ -195,9 +196,8 @@ def test_a_lock_that_is_released_while_its_queue_is_read(world: World) -> None:
 def test_a_lock_that_is_cancelled_before_its_key_is_written(world: World) -> None:
     lease, database = world.lease(11), world.database
     database.hold = True
-    waiting = world.begin(
-        done := Locks(world.backend).lock(LockRequest(name=b"l", lease=lease), CALLER)
-    )
+    request = LockRequest(name=b"l", lease=lease)
+    waiting = world.begin(done := start(Locks(world.backend).lock(request, CALLER)))
     database.held[0].callback(None)  # the barrier
     done.cancel()
     assert waiting
@@ -227,7 +227,7 @@ def test_very_many_may_queue_at_once(world: World) -> None:
     held: list[Any] = []
     for lease in leases:
         request = LockRequest(name=b"l", lease=lease)
-        locks.lock(request, CALLER).addBoth(held.append)
+        start(locks.lock(request, CALLER)).addBoth(held.append)
     world.run(0.1)
     assert [one.key for one in held] == [b"l/1"]
 

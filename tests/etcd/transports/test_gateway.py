@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
 from kvdb.common.lanes import Turns
+from kvdb.common.tasks import ready, start
 from kvdb.etcd import errors
 from kvdb.etcd.calls import Caller, LongResponse, Responses
 from kvdb.etcd.messages import (
@@ -37,7 +38,6 @@ from kvdb.etcd.transports.json_codec import json_of
 from kvdb.http.request import ApiRequest
 from kvdb.http.responses import Problem, Response
 from kvdb.http.streaming import StreamingResponse
-from kvdb.http.tasks import start
 from tests.etcd.streams import Noted
 from tests.support.local_database import Server
 
@@ -109,7 +109,7 @@ class Client:
 
     def post(self, path: str, body: str = "") -> Deferred[Any]:
         headers = {"authorization": "token"}
-        read = lambda: succeed(body.encode())  # noqa: E731
+        read = lambda: ready(body.encode())  # noqa: E731
         request = ApiRequest(b"POST", path.encode(), {}, headers, read, "192.0.2.1")
         return start(self.gateway.post(request))
 

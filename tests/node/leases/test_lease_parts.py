@@ -3,6 +3,7 @@
 import pytest
 
 from kvdb.common.key_range import with_prefix
+from kvdb.common.tasks import start
 from kvdb.queries.deletion import end_lease
 from kvdb.store.commands import (
     EndLease,
@@ -64,7 +65,9 @@ def test_a_revocation_returns_when_all_keys_are_gone(cluster, leads, revocations
     before = grant(cluster, LONG)
     node = next(node for node in cluster.nodes() if node.raft.leading == leads)
     ends = [
-        end_lease(node, LEASE).addCallback(lambda end: (end.status, has_ended(node)))
+        start(end_lease(node, LEASE)).addCallback(
+            lambda end: (end.status, has_ended(node))
+        )
         for _ in range(revocations)
     ]
     for end in ends:

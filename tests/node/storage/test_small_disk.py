@@ -7,6 +7,7 @@ import pytest
 
 from kvdb.common.key_range import ALL_KEYS, with_prefix
 from kvdb.common.lanes import Turns
+from kvdb.common.tasks import start
 from kvdb.database import NoSpace, NoSpaceForHistory
 from kvdb.queries.deletion import delete_range, end_lease
 from kvdb.store.commands import Compact, EndLease, GrantLease, OutcomeStatus
@@ -73,7 +74,7 @@ def test_writes_return_after_any_mix_of_changes(seed, history):
             fill(cluster, group, chance.choice(SHAPES))
         for group in chance.sample(groups, chance.randint(0, len(groups))):
             if chance.random() < 0.5:
-                cluster.result(end_lease(node, group))
+                cluster.result(start(end_lease(node, group)))
             else:
                 keys = with_prefix(b"%d/" % group)
                 cluster.result(delete_range(node, keys, Turns(cluster.clock)))
@@ -90,7 +91,7 @@ def test_a_store_that_format_5_has_left_full_recovers(is_compacted, monkeypatch)
     with monkeypatch.context() as earlier:
         earlier.setattr(type(node.upkeep), "_record_upgrade", lambda _: None)
         fill(cluster, 1, SHAPES[0])
-        cluster.result(end_lease(node, 1))
+        cluster.result(start(end_lease(node, 1)))
         if is_compacted:
             assert not accepts_writes(cluster)
     assert accepts_writes(cluster)

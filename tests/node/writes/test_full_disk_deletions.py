@@ -4,6 +4,7 @@ import pytest
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange, one_key
 from kvdb.common.lanes import Turns
+from kvdb.common.tasks import start
 from kvdb.database import NoSpaceForHistory
 from kvdb.node.storage import write_gate
 from kvdb.queries import deletion
@@ -53,7 +54,7 @@ def test_a_full_disk_ends_a_large_lease_in_small_parts(monkeypatch):
     assert cluster.result(node.write(EndLease(1))).status is OutcomeStatus.DONE
     fill_disk(cluster, node)
     before = node.store.revision
-    assert cluster.result(deletion.end_lease(node, 2)).revision == before + 3
+    assert cluster.result(start(deletion.end_lease(node, 2))).revision == before + 3
     assert not node.store.leases.by_id
 
 
