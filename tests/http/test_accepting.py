@@ -30,12 +30,12 @@ def listening():
 
 
 @pytest.mark.parametrize(
-    ("is_overloaded", "most"),
+    ("must_accept_slowly", "most"),
     [(False, ACCEPTS_PER_TURN), (True, OVERLOADED_ACCEPTS_PER_TURN)],
 )
-def test_a_turn_accepts_no_more_however_many_come(listening, is_overloaded, most):
+def test_a_turn_accepts_no_more_however_many_come(listening, must_accept_slowly, most):
     port, accepted, connect = listening
-    port.slow_down_while(lambda: is_overloaded)
+    port.slow_down_while(lambda: must_accept_slowly)
     for _ in range(4 * most):
         connect()
     for turns in (1, 2, 3):

@@ -28,7 +28,7 @@ def leader_after(cluster, changes):
             leader.store.accounts.state.revision == 1 + changes
             and len(leader.pump.proposals)
             and not all(
-                one.renew is None for one in leader.pump.proposals._pending.values()
+                one.reencode is None for one in leader.pump.proposals._pending.values()
             )
         )
     )

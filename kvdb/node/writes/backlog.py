@@ -43,7 +43,7 @@ class Backlog:
     _shed_at: float = -math.inf
     _refused_seconds: float = 0.0  # the time of the write that proved the overload
 
-    def is_overloaded(self, now: float) -> bool:
+    def is_shedding(self, now: float) -> bool:
         """Whether writes have just been shed because too many are waiting."""
         return now - self._shed_at < OVERLOAD_SECONDS
 
@@ -53,20 +53,20 @@ class Backlog:
 
         @param seconds: the time that the write had in all, if that was too little.
         """
-        if not self.is_overloaded(now):
+        if not self.is_shedding(now):
             self._refused_seconds = 0.0
         self._shed_at = now
         # A write that had only half of its time proves nothing about longer times.
-        if not self._is_overloaded_for(now, seconds):
+        if not self._is_shedding_for(now, seconds):
             self._refused_seconds = seconds
 
-    def _is_overloaded_for(self, now: float, seconds: float) -> bool:
+    def _is_shedding_for(self, now: float, seconds: float) -> bool:
         is_alike = seconds <= ALIKE_FACTOR * self._refused_seconds
-        return is_alike and self.is_overloaded(now)
+        return is_alike and self.is_shedding(now)
 
     def longest_wait(self, now: float, seconds: float) -> float:
         """Return how long a write that has `seconds` in all may wait in a backlog."""
-        if self._is_overloaded_for(now, seconds):
+        if self._is_shedding_for(now, seconds):
             seconds /= 2
         latency = self._window.latency
         return seconds - latency - min(latency, MAX_SLACK_SECONDS)
@@ -79,7 +79,7 @@ class Backlog:
         @param work: the work of all waiting writes.
         """
         wait = work / self._window.throughput
-        if not self._is_overloaded_for(now, seconds):
+        if not self._is_shedding_for(now, seconds):
             # The estimate is far too high while a burst arrives, because reading it
             # takes time from the commits.
             wait = min(wait, waited)

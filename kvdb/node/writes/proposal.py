@@ -14,7 +14,7 @@ from typing import Final
 
 from attrs import define
 
-from kvdb.database import Completion
+from kvdb.common.tasks import Completion
 from kvdb.raft.messages import Entry, EntryType
 from kvdb.store.codecs.command_codec import join_commands
 from kvdb.store.commands import Command, Outcome
@@ -41,15 +41,15 @@ command only copies its values, whereas its other bytes stand for operations."""
 class Priority(enum.IntEnum):
     """The queue in which a proposal waits.  Lower numbers go first."""
 
-    RENEWAL = 0
+    LEASE_RENEWAL = 0
     OWN = 1
-    RELEASE = 2
+    UNLOCK = 2
     CLIENT = 3
 
 
-RENEWAL: Final = Priority.RENEWAL
+LEASE_RENEWAL: Final = Priority.LEASE_RENEWAL
 OWN: Final = Priority.OWN
-RELEASE: Final = Priority.RELEASE
+UNLOCK: Final = Priority.UNLOCK
 CLIENT: Final = Priority.CLIENT
 
 
@@ -61,13 +61,13 @@ class Proposal:
     @ivar queued_at: when it was submitted, from which the member's timeout counts.
     @ivar seconds: the time from then until its caller or the member gives up.
     @ivar data, size: the encoded command or membership change, and its length.
-    @ivar renew: if not None, a function that validates the proposal and encodes `data`
-        again each time it is about to be handed to a leader.
+    @ivar reencode: if not None, a function that validates the proposal and encodes
+        `data` again each time it is about to be handed to a leader.
     @ivar is_long: whether the command may be slow to apply, and so gets its own entry.
     @ivar value_bytes: how many bytes of `data` count less towards the size of an entry.
     @ivar preceding: encoded short commands that go before `data` in the same entry.
     @ivar work: what it takes of the `WriteWindow`.
-    @ivar command: the command, if it may be a release.
+    @ivar command: the command, if it may be an unlock.
     @ivar has_left: whether its caller has left.
     @ivar mark: its position in the `WriteWindow`; 0 if it has never been in flight.
     @ivar term: the term whose leader accepted the proposal; `QUEUED` if none has yet;
@@ -84,7 +84,7 @@ class Proposal:
     data: bytes
     size: int
     kind: EntryType
-    renew: Callable[[], bytes] | None
+    reencode: Callable[[], bytes] | None
     is_long: bool
     value_bytes: int
     preceding: Sequence[bytes]

@@ -11,9 +11,9 @@ from kvdb.common.key_range import one_key, with_prefix
 from kvdb.database import OutcomeUnknown, Unavailable
 from kvdb.node.writes import proposals as module
 from kvdb.node.writes import write_queues
-from kvdb.node.writes.proposal import CLIENT, OWN, RENEWAL
+from kvdb.node.writes.proposal import CLIENT, LEASE_RENEWAL, OWN
 from kvdb.node.writes.proposals import Proposals
-from kvdb.node.writes.write_kinds import is_release
+from kvdb.node.writes.write_kinds import is_unlock
 from kvdb.node.writes.write_window import (
     COMMAND_WORK,
     LONGEST_STALL_SECONDS,
@@ -47,7 +47,7 @@ class Member:
         self.rate, self.base, self.term = rate, base, 1
         self.clock = Clock()
         self.proposals = Proposals(
-            1, TIMEOUT, self.clock, is_release=lambda command: command == "release"
+            1, TIMEOUT, self.clock, is_unlock=lambda command: command == "release"
         )
         self.log = deque()
         self.applied = []
@@ -108,7 +108,7 @@ def test_a_flood_keeps_the_log_short_and_the_cluster_busy(rate, base):
     member.run(1, 100)
     member.run(5, 3 * rate, patience=2.0)
     member.results.clear()
-    renewal = member.write(priority=RENEWAL)
+    renewal = member.write(priority=LEASE_RENEWAL)
     member.run(4, 3 * rate, patience=2.0)
     assert member.results[renewal][1] < max(4 * base + 0.3, 0.55)
     in_time = [one for one, took in member.results.values() if one is DONE and took < 2]
@@ -200,7 +200,7 @@ def test_a_flood_of_releases_delays_no_renewal_and_starves_no_put():
     for release in releases:
         member.proposals.withdraw(release)
     member.run(0.5)
-    others = member.write(priority=RENEWAL), member.write()
+    others = member.write(priority=LEASE_RENEWAL), member.write()
     member.run(5)
     assert max(member.results[one][1] for one in others) < TOLERATED_SECONDS + 0.1
     assert all(member.results[one][0] is DONE for one in (*releases, *others))
@@ -247,7 +247,7 @@ def test_renewals_go_first_and_clients_get_a_share_of_each_batch(monkeypatch):
     member = Member()
     put = member.write()
     expiry = member.write(priority=OWN)
-    renewals = [member.write(priority=RENEWAL) for _ in range(4)]
+    renewals = [member.write(priority=LEASE_RENEWAL) for _ in range(4)]
     member.run(0.1)
     assert member.applied == [*renewals[:2], put, *renewals[2:], expiry]
 
@@ -261,14 +261,14 @@ def submit(proposals, data, priority):
 def test_a_short_expiry_does_not_overtake_a_long_renewal(monkeypatch):
     monkeypatch.setattr(write_queues, "MAX_BATCH_BYTES", 8)
     member = Member()
-    submit(member.proposals, b"n0001", RENEWAL)
-    submit(member.proposals, b"n0002", RENEWAL)
+    submit(member.proposals, b"n0001", LEASE_RENEWAL)
+    submit(member.proposals, b"n0002", LEASE_RENEWAL)
     submit(member.proposals, b"n3", OWN)
     member.run(0.1)
     assert member.applied == [1, 2, 3]
 
 
-@pytest.mark.parametrize("priority", [RENEWAL, OWN])
+@pytest.mark.parametrize("priority", [LEASE_RENEWAL, OWN])
 def test_short_puts_leave_a_follower_room_for_what_goes_first(monkeypatch, priority):
     monkeypatch.setattr(module, "MAX_PASSED_BYTES", 12)
     proposals, forwarded = Member().proposals, []
@@ -285,7 +285,7 @@ def test_a_full_queue_still_takes_renewals(monkeypatch):
     monkeypatch.setattr(module, "MAX_WAITING", 3)
     member = Member()
     assert [bool(member.write()) for _ in range(4)] == [True, True, True, False]
-    assert member.write(priority=RENEWAL)
+    assert member.write(priority=LEASE_RENEWAL)
 
 
 def test_writes_that_have_timed_out_stay_in_the_window_until_they_are_applied():
@@ -338,7 +338,7 @@ def test_only_what_a_client_holds_can_be_released(command, expected):
     database = LocalDatabase()
     for one in (GrantLease(7, 60), Put(b"/held", b"", lease=7), Put(b"/plain", b"")):
         database.write(one)
-    assert is_release(database.store, command) is expected
+    assert is_unlock(database.store, command) is expected
 
 
 def test_only_callers_that_give_up_slow_down_new_connections():
@@ -369,7 +369,7 @@ def test_a_busy_member_learns_that_commits_have_become_slow():
 def test_the_operations_of_transactions_count_towards_the_rate_of_the_store():
     window, work = WriteWindow(), 100 * COMMAND_WORK
     window.proposed(0.0, work)
-    window.done = work
+    window.note_done(work)
     window.applied(0.1, COMMAND_WORK, 0.1)
     assert window.free(0.1, TIMEOUT) == pytest.approx(work)
 
@@ -387,6 +387,6 @@ def test_a_few_long_commands_are_a_queue_and_fill_the_window():
     window = WriteWindow()
     window.proposed(0.0, COMMAND_WORK)
     window.applied(1.0, 5 * COMMAND_WORK, 0.5)
-    window.done = COMMAND_WORK
+    window.note_done(COMMAND_WORK)
     window.applied(1.2, COMMAND_WORK, 0.1)
     assert 0 < window.free(1.2, TIMEOUT) <= 2 * COMMAND_WORK

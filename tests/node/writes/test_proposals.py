@@ -409,14 +409,14 @@ class WindowTests(Case):
         self.assertEqual(self.successResultOf(done), DONE)
 
     def test_invalidated_changes_are_not_proposed(self) -> None:
-        def renew() -> bytes:
+        def reencode() -> bytes:
             raise Unavailable("not any more")
 
         self.submit(b"a")
         done: Deferred[Outcome] = Deferred()
         sequence = self.proposals.next_sequence()
         kind = EntryType.CONF_CHANGE_V2
-        self.proposals.submit(0.0, sequence, b"change", done, kind, renew)
+        self.proposals.submit(0.0, sequence, b"change", done, kind, reencode)
         self.submit(b"b")
         self.proposals.offer(self.batches.append, 3)
         self.assertEqual(self.proposed(), [[[b"a", b"b"]]])
