@@ -207,6 +207,20 @@ def test_a_lock_that_is_cancelled_before_its_key_is_written(world: World) -> Non
     assert database.store.get(b"l/b") is None
 
 
+def test_a_leader_whose_new_value_is_cancelled_still_leads(world: World) -> None:
+    elections, database = Elections(world.backend), world.database
+    request = CampaignRequest(name=b"e", lease=world.lease(1), value=b"old")
+    key = world.result(elections.campaign(request, CALLER)).leader.key
+    request.value, database.hold = b"new", True
+    world.begin(done := start(elections.campaign(request, CALLER)))
+    database.held[0].callback(None)  # the barrier
+    database.held[1].callback(database.outcomes[-1])  # the key exists
+    done.cancel()
+    database.hold = False
+    database.held[2].callback(database.outcomes[-1])
+    assert database.store.get(key).value == b"new"
+
+
 def test_a_leader_has_a_key(world: World) -> None:
     elections = Elections(world.backend)
     for call in (
