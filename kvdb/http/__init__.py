@@ -9,7 +9,6 @@ Begin with `site`, and then read `connection`.  The routes are in `kvdb.rest`.
     connection                   one client's connection
     connection_pool              decides which connections are served
     heads                        parses ordinary requests without twisted.web
-    tasks                        runs handlers without Deferreds
     request, responses           what a handler receives and returns
     streaming, compression       responses in pieces, and with gzip
     direct_stream                a response in pieces without twisted.web

@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
 from kvdb.common.lanes import Turns
-from kvdb.common.tasks import ready, start
+from kvdb.common.tasks import ready, start, wait_for
 from kvdb.etcd import errors
 from kvdb.etcd.calls import Caller, LongResponse, Responses
 from kvdb.etcd.messages import (
@@ -383,9 +383,9 @@ def test_many_elements_become_json_in_several_turns(client: Client) -> None:
     turns: list[Deferred[None]] = []
 
     class ManyTurns:
-        def turn(self) -> Deferred[None]:
+        def turn(self) -> Any:
             turns.append(Deferred())
-            return turns[-1]
+            return wait_for(turns[-1])
 
     client.gateway.turns = cast(Turns, ManyTurns())
     found: list[Response] = []
