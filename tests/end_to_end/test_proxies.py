@@ -20,7 +20,7 @@ import pytest
 from attrs import evolve
 
 from benchmarks.proxies import GUIDE, blocks
-from kvdb.client import TLS, Unavailable
+from kvdb.client import TLS, OutcomeUnknown, Unavailable
 from kvdb.client.sync import Client
 from kvdb.etcd.messages import (
     LockRequest,
@@ -431,11 +431,18 @@ def test_a_dead_machine_is_taken_out_of_service(proxy: Proxy, api: str) -> None:
 def test_a_write_that_reaches_no_member_is_unavailable(proxy: Proxy) -> None:
     if proxy.example.program == "haproxy":
         proxy.wait_for_log("no server available")
-    with (
-        Client(proxy.address, tls=TLS.from_files(proxy.ca_file), timeout=1) as client,
-        pytest.raises(Unavailable),
-    ):
-        client.put("/k", "v")
+    tls = TLS.from_files(proxy.ca_file)
+
+    def is_unavailable() -> bool:
+        with (
+            Client(proxy.address, tls=tls, timeout=1) as client,
+            pytest.raises((Unavailable, OutcomeUnknown)) as raised,
+        ):
+            client.put("/k", "v")
+        # The timeout may end a last attempt that was sent, which is rightly in doubt.
+        return raised.type is Unavailable
+
+    until(is_unavailable, "the write has certainly failed")
 
 
 @through("haproxy")
