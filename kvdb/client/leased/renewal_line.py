@@ -16,6 +16,7 @@ Rules:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final
@@ -99,7 +100,7 @@ class RenewalLine:
         @raise ClientError: the call that has ended first has failed.
         """
         running: list[Deferred[None]] = []
-        is_cancelled = False
+        is_cancelled, begun = False, math.inf
 
         def cancel(_: object) -> None:
             nonlocal is_cancelled
@@ -113,6 +114,8 @@ class RenewalLine:
                 outcome.callback(result)
 
         def start(request: HTTPRequest) -> Attempts:
+            nonlocal begun
+            begun = self._calls.reactor.seconds()
             attempts = _RenewalAttempts(request, partial(self._keep, lease))
             self._in_flight.add(attempts)
             running.append(
@@ -135,7 +138,7 @@ class RenewalLine:
                     call.cancel()
                 # The next in line may be a renewal that is about to be cancelled too.
                 if not is_cancelled:
-                    self._offer_connection()
+                    self._offer_connection(begun)
 
     def _can_only_wait(self) -> bool:
         """Whether a renewal has no open connection, and a new one would not help."""
@@ -169,16 +172,30 @@ class RenewalLine:
             if self._first_waiting() is None:
                 await task.stop()
 
-    def _first_waiting(self) -> str | None:
-        """Return the first lease in line whose renewal has no connection."""
+    def _first_waiting(self, sent_before: float = math.inf) -> str | None:
+        """
+        Return the first lease in line whose renewal has no connection.
+
+        @param sent_before: without TLS, a renewal is sent before its connection is
+            accepted.  One that was sent after this time does not count as waiting yet.
+        """
         for lease, (attempts, _) in self._line.items():
-            if attempts is None or attempts.waits_for_connection:
+            if attempts is None:
                 return lease
+            if (latest := attempts.latest) and attempts.waits_for_connection:
+                is_recent = latest.exchange.is_sent and latest.begun > sent_before
+                if not is_recent:
+                    return lease
         return None
 
-    def _offer_connection(self) -> None:
-        """Send the first renewal in line again, if a connection is free for it."""
-        lease = self._first_waiting()
+    def _offer_connection(self, begun: float = math.inf) -> None:
+        """
+        Send the first renewal in line again, if a connection is free for it.
+
+        @param begun: when the renewal began that has freed the connection.  A later one
+            may just be as slow, and repeating those would double the work of a burst.
+        """
+        lease = self._first_waiting(begun)
         if lease is not None and self._calls.reserve_connection() is not None:
             _, send_again = self._line.pop(lease)
             send_again()

@@ -36,7 +36,13 @@ class Handler(BaseHTTPRequestHandler):
         else:
             member.renewed.append(lease := self.path.rpartition("/")[2])
             member.may_renew.wait(PATIENCE)
-        answer = {"id": lease, "ttl": TTL, "remaining": TTL, "keys": [], "count": 0}
+        answer = {
+            "id": lease,
+            "ttl": member.ttl,
+            "remaining": 1,
+            "keys": [],
+            "count": 0,
+        }
         self.respond(member.status, json.dumps(answer).encode())
 
     def do_PUT(self):
@@ -83,6 +89,7 @@ class Site:
         member.ids, member.renewed = itertools.count(1), []
         member.status, member.may_renew = 200, threading.Event()
         member.may_renew.set()
+        member.ttl = TTL
         member.refusals = []  # the statuses for the next puts
         if context is not None:
             member.socket = context.wrap_socket(
@@ -136,8 +143,12 @@ def test_many_leases_share_the_one_open_connection(kind, is_secure, site):
 @over_all_clients
 def test_the_slow_renewals_of_100_leases_do_not_wait_for_each_other(kind, site):
     with site(kind, is_secure=False) as one:
+        # The client, the gate and the members share one interpreter, which a busy
+        # machine leaves too little time for more frequent renewals.
+        for member in one.members:
+            member.ttl = 3 * TTL
         leases = [one.keep(f"{n:016x}") for n in range(1, 101)]
-        one.gate.delay = 0.3
+        one.gate.delay = 1.0
         outlast_ttl(*leases)
 
 
