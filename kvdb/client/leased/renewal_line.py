@@ -19,7 +19,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred
 
@@ -71,14 +71,26 @@ class _RenewalAttempts(Attempts):
         return exchange.is_sent if self._keep(exchange) else exchange.abort()
 
 
+class _Place(NamedTuple):
+    """
+    A lease's place in line.
+
+    @ivar since: when the lease joined the line, perhaps with an earlier renewal.
+    @ivar attempts: those of its newest renewal; None if that does nothing but wait.
+    """
+
+    since: float
+    attempts: Attempts | None
+    send_again: Callable[[], object]
+
+
 class RenewalLine:
     """Shares the connections of one client among the renewals of its leases."""
 
     def __init__(self, calls: Calls, tasks: Tasks) -> None:
         self._calls = calls
         self._tasks = tasks
-        # For each lease, its newest renewal and the function that sends it again.
-        self._line: dict[str, tuple[Attempts | None, Callable[[], object]]] = {}
+        self._line: dict[str, _Place] = {}
         self._in_flight: set[Attempts] = set()
         # For each renewal that is given up, its lease and the task that awaits it.
         self._abandoned: dict[Exchange[Any], tuple[str, Task[None]]] = {}
@@ -127,7 +139,10 @@ class RenewalLine:
         first = None
         if not (may_wait and self._can_only_wait()):
             first = start(renewal_request(lease, is_routine=is_routine))
-        place = self._line[lease] = first, lambda: start(renewal_request(lease))
+        earlier = self._line.get(lease)
+        since = earlier.since if earlier else self._calls.reactor.seconds()
+        place = _Place(since, first, lambda: start(renewal_request(lease)))
+        self._line[lease] = place
         try:
             return await outcome
         finally:
@@ -172,18 +187,18 @@ class RenewalLine:
             if self._first_waiting() is None:
                 await task.stop()
 
-    def _first_waiting(self, sent_before: float = math.inf) -> str | None:
+    def _first_waiting(self, joined_before: float = math.inf) -> str | None:
         """
         Return the first lease in line whose renewal has no connection.
 
-        @param sent_before: without TLS, a renewal is sent before its connection is
-            accepted.  One that was sent after this time does not count as waiting yet.
+        @param joined_before: without TLS, a renewal is sent before its connection is
+            accepted.  It does not count yet if its lease joined the line after this.
         """
-        for lease, (attempts, _) in self._line.items():
+        for lease, (since, attempts, _) in self._line.items():
             if attempts is None:
                 return lease
             if (latest := attempts.latest) and attempts.waits_for_connection:
-                is_recent = latest.exchange.is_sent and latest.begun > sent_before
+                is_recent = latest.exchange.is_sent and since > joined_before
                 if not is_recent:
                     return lease
         return None
@@ -197,8 +212,7 @@ class RenewalLine:
         """
         lease = self._first_waiting(begun)
         if lease is not None and self._calls.reserve_connection() is not None:
-            _, send_again = self._line.pop(lease)
-            send_again()
+            self._line.pop(lease).send_again()
 
     def _keep(self, lease: str, exchange: Exchange[Any]) -> bool:
         """Let a renewal that is given up end in the background, if there is room."""

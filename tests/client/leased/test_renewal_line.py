@@ -133,9 +133,10 @@ def test_many_leases_share_the_one_open_connection(kind, is_secure, site):
     with site(kind, is_secure) as one:
         one.holder.run(one.holder.client.create_lease, TTL)
         one.gate.shut()
-        leases = [one.keep(f"{n:016x}") for n in range(1, 17)]
-        # A round of renewals now takes so long that second ones are sent beside them.
-        one.gate.delay = 0.06
+        leases = [one.keep(f"{n:016x}") for n in range(1, 9)]
+        # All leases are due during the first renewal, and a round takes so long that
+        # second renewals are sent beside the first ones.
+        one.gate.delay = 0.15
         outlast_ttl(*leases)
         assert len(one.gate.relayed) == 1
 
