@@ -79,8 +79,9 @@ MUTANTS: Final = (
     Mutant(
         "recipes: the holder of a lock resumes its lost lease",
         "client/locks.py",
-        "leased.guard(self.key, self.revision)",
-        "leased.guard(self.key, self.revision); self.lease.when_lost().addCallback("
+        "leased_key(self.lease).guard(self.key, self.revision)",
+        "leased = leased_key(self.lease); leased.guard(self.key, self.revision); "
+        "self.lease.when_lost().addCallback("
         "lambda _: leased.tasks.start(leased.resume(self.key, self.revision)))",
         seed=216,
         mode="recipes",
@@ -88,8 +89,16 @@ MUTANTS: Final = (
     Mutant(
         "recipes: a lock does not guard its key",
         "client/locks.py",
-        "leased.guard(self.key, self.revision)",
+        "leased_key(self.lease).guard(self.key, self.revision)",
         "pass",
+        seed=9,
+        mode="recipes",
+    ),
+    Mutant(
+        "recipes: a waiter gives up in an outage",
+        "client/locks.py",
+        "if may_requeue and timeout != 0:",
+        "if False:",
         seed=9,
         mode="recipes",
     ),
