@@ -93,8 +93,9 @@ class Settings(ProcessLocal):
             is tried as well.
         @param token: sent as `Authorization: Bearer`.
         @param user: with `password`, sent as `Authorization: Basic`.
-        @param spread: choose among the endpoints at random, and return to the chosen
-            one after a failure; False to use them in the given order.
+        @param spread: choose at random among the endpoints, and among the addresses of
+            a name, and return to the chosen endpoint after a failure; False to use them
+            in the given order.
         @param identity: names this process to whoever asks who holds one of its locks
             or jobs.  Without `endpoints`, the default is `KVDB_IDENTITY`.
         @raise TypeError, ValueError: an argument is invalid; the message says which.

@@ -27,12 +27,11 @@ from twisted.web.client import URI, Agent, HTTPConnectionPool
 from twisted.web.iweb import IAgentEndpointFactory, IPolicyForHTTPS
 from zope.interface import implementer
 
-from kvdb.client.network.exchange import CONNECT_SECONDS, IDLE_SECONDS
-from kvdb.client.network.hosts.address_order import AddressOrder
+from kvdb.client.network.exchange import CONNECT_SECONDS, IDLE_SECONDS, never
 from kvdb.client.network.hosts.lookups import Lookups
 from kvdb.client.network.hosts.resolver import Resolver
 from kvdb.client.network.pool import Pooled
-from kvdb.common.host_endpoint import HostEndpoint
+from kvdb.common.host_endpoint import HostEndpoint, Preference
 
 
 @implementer(IStreamClientEndpoint)
@@ -53,6 +52,8 @@ class AgentConnection(HTTPConnectionPool, Pooled):
     async def open(self, endpoint: IStreamClientEndpoint) -> None:
         """Connect to `endpoint`."""
         self._protocol = await super().getConnection(None, endpoint)
+        if isinstance(endpoint, TLSEndpoint):
+            self.is_outdated = getattr(endpoint.creator, "is_outdated", never)
 
     def getConnection(self, key: object, endpoint: object) -> Deferred[Any]:
         return super().getConnection(None, self)
@@ -77,7 +78,7 @@ class EndpointFactory:
 
     _reactor: Any
     _policy: IPolicyForHTTPS
-    _order: AddressOrder | None = None
+    _order: Preference | None = None
     _lookups: Lookups = field(factory=Lookups)
 
     def endpointForURI(self, uri: URI) -> Any:
@@ -117,12 +118,12 @@ class TLSEndpoint:
 
     _reactor: Any
     _way: HostEndpoint
-    _creator: Any
+    creator: Any
 
     def connect(self, factory: IProtocolFactory) -> Deferred[Any]:
         listening = WrappingFactory(factory)
         listening.protocol = _HandshakeListener
-        secured = TLSMemoryBIOFactory(self._creator, True, listening, self._reactor)
+        secured = TLSMemoryBIOFactory(self.creator, True, listening, self._reactor)
         connecting = self._way.connect(secured)
         return connecting.addCallback(_connected)
 

@@ -280,7 +280,23 @@ class Reloader(Generic[C]):
         self._seen = pems
         self._files = files
         self._context = make(**pems)
+        self._certificate = pems["cert"]  # that of the context
         self._problem = ""  # logged once, not for every connection
+
+    def for_connection(self) -> tuple[C, Callable[[], bool]]:
+        """
+        Return the context for a new connection, and a function that reads the files
+        again and returns whether the client certificate has been replaced since.
+        """
+        self.current()
+        # In this order, a reload in another thread cannot hide a replacement.
+        presented, context = self._certificate, self._context
+
+        def is_outdated() -> bool:
+            self.current()
+            return self._certificate != presented
+
+        return context, is_outdated
 
     def current(self) -> C:
         """Return the context of the files' last valid contents."""
@@ -293,6 +309,7 @@ class Reloader(Generic[C]):
                 except ValueError:
                     self._seen = pems  # invalid contents are not parsed again
                     raise
+                self._certificate = pems["cert"]
                 # Not earlier, or another thread would use the old context, and an
                 # interrupted reload would not be repeated.
                 self._seen = pems

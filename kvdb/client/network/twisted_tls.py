@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from attrs import define, frozen
+from attrs import define
 from OpenSSL import SSL, crypto
 from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
 from twisted.internet.ssl import (
@@ -20,6 +20,7 @@ from twisted.python.failure import Failure
 from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
+from kvdb.client.network.exchange import never
 from kvdb.client.network.trust import (
     Material,
     Reloader,
@@ -78,19 +79,22 @@ class Policy:
     def creatorForNetloc(self, hostname: bytes, port: int) -> Any:
         # The agent calls this for every request, also on a connection that it reuses,
         # so the files are not read before a connection is really opened.
-        return _Verifying(self._contexts.current, hostname.decode("ascii"))
+        return _Verifying(self._contexts, hostname.decode("ascii"))
 
 
 @implementer(IOpenSSLClientConnectionCreator)
-@frozen(slots=True)
+@define(slots=True, eq=False)
 class _Verifying:
     """
     Creates the TLS connections to one host.  No request is sent unless the certificate
     is valid for that host.
+
+    @ivar is_outdated: whether the certificate of its latest connection was replaced.
     """
 
-    _context: Callable[[], SSL.Context]
+    _contexts: Reloader[SSL.Context]
     _host: str
+    is_outdated: Callable[[], bool] = never
 
     def clientConnectionForTLS(self, protocol: Any) -> SSL.Connection:
         def verify(
@@ -112,7 +116,8 @@ class _Verifying:
                 protocol.failVerification(Failure(why))
             return why is None
 
-        connection = SSL.Connection(self._context(), None)
+        context, self.is_outdated = self._contexts.for_connection()
+        connection = SSL.Connection(context, None)
         if (name := server_name(self._host)) is not None:
             connection.set_tlsext_host_name(name.encode("ascii"))
         connection.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, verify)

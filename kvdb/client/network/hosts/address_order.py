@@ -7,30 +7,48 @@ that connects is not always one that serves.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
-from typing import TypeVar
+from collections.abc import Callable, Sequence
+from typing import Final
 
-A = TypeVar("A", bound=Hashable)
+RANK_BYTES: Final = 4
 
 
 class AddressOrder:
     """
     Orders the addresses of one endpoint so that the one that failed last comes last.
     Any thread may use it.
+
+    @param entropy: returns random bytes, with which each address gets a lasting rank
+        within its family (IPv4 or IPv6); None to keep the resolver's order.
     """
 
-    def __init__(self) -> None:
-        self._failed: dict[Hashable, float] = {}  # with the time of the failure
-        self._current: Hashable | None = None
+    def __init__(self, entropy: Callable[[int], bytes] | None = None) -> None:
+        self._entropy = entropy
+        self._ranks: dict[str, bytes] = {}
+        self._failed: dict[str, float] = {}  # with the time of the failure
+        self._current: str | None = None
         self._left_at = 0.0
 
-    def arrange(self, addresses: Sequence[A]) -> list[A]:
+    def arrange(self, addresses: Sequence[str]) -> list[str]:
         """Return the `addresses` that a lookup has found, in the order to try them."""
         known = self._failed
         failed = self._failed = {one: known[one] for one in addresses if one in known}
-        return sorted(addresses, key=lambda one: failed.get(one, float("-inf")))
+        spread = self._spread(addresses)
+        return sorted(spread, key=lambda one: failed.get(one, float("-inf")))
 
-    def connected(self, address: Hashable) -> None:
+    def _spread(self, addresses: Sequence[str]) -> Sequence[str]:
+        """Sort the addresses by rank, but leave each position to its family."""
+        if (entropy := self._entropy) is None or len(addresses) < 2:
+            return addresses
+        known = self._ranks
+        ranks = {one: known.get(one) or entropy(RANK_BYTES) for one in addresses}
+        self._ranks = ranks
+        ranked = sorted(addresses, key=ranks.__getitem__)
+        ipv4 = (one for one in ranked if ":" not in one)
+        ipv6 = (one for one in ranked if ":" in one)
+        return [next(ipv6 if ":" in one else ipv4) for one in addresses]
+
+    def connected(self, address: str) -> None:
         """Record the address to which the newest connection goes."""
         self._current = address
 
@@ -38,5 +56,11 @@ class AddressOrder:
         """Record the failure, at the time `now`, of a request that began at `begun`."""
         # A request from before the last failure went to the address that was left then.
         if begun >= self._left_at and self._current is not None:
-            self._failed[self._current] = self._left_at = now
+            self._left_at = now
+            self.failed_at(self._current, now)
+
+    def failed_at(self, address: str, now: float) -> None:
+        """Record a failure whose address is known."""
+        self._failed[address] = now
+        if self._current == address:
             self._current = None

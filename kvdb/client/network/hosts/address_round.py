@@ -1,0 +1,63 @@
+"""
+The search for one connection among the addresses of a host name.
+
+Rule: one address's verdict is not the name's.  A forgotten record may lead to a server
+with another certificate, so a failed handshake is followed by the next address, and the
+name is untrusted only if all of its addresses are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kvdb.client.network.exchange import NoResponse
+from kvdb.client.network.hosts.address_order import AddressOrder
+
+
+class AddressRound:
+    """
+    Hands out the addresses of `host` whose handshakes have not failed yet.  Its user
+    connects, and after each failure calls `go_on_after` and connects again.
+    """
+
+    def __init__(self, order: AddressOrder, host: str) -> None:
+        self._order = order
+        self._host = host
+        self._errors: dict[str, NoResponse] = {}
+        self._untried: list[str] = []
+        self._connected: str | None = None
+
+    def arrange(self, addresses: Sequence[str]) -> list[str]:
+        """Return those of a lookup's `addresses` that are left, in the order to try."""
+        arranged = self._order.arrange(addresses)
+        self._untried = [one for one in arranged if one not in self._errors]
+        return list(self._untried)
+
+    def connected(self, address: str) -> None:
+        """Record the address that has accepted the connection."""
+        self._connected = address
+        self._order.connected(address)
+
+    def go_on_after(self, error: NoResponse, now: float) -> None:
+        """
+        Record why the connection has failed, and return if another address is left.
+
+        @raise NoResponse: none is left.
+        """
+        address, self._connected = self._connected, None
+        if address is not None:
+            self._errors[address] = error
+            self._order.failed_at(address, now)
+            if any(one not in self._errors for one in self._untried):
+                return
+        errors = list(self._errors.values())
+        if not errors:
+            raise error
+        # The two addresses of `localhost` are one machine, whose member has only one.
+        has_all_verdicts = address is not None or self._host == "localhost"
+        if has_all_verdicts and (len(errors) == 1 or all(e.hopeless for e in errors)):
+            raise errors[0]
+        told = [f"at {one}, {why}" for one, why in self._errors.items()]
+        if address is None:
+            told.append(f"elsewhere, {error}")
+        raise NoResponse("; ".join(told), False)

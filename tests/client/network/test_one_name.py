@@ -1,0 +1,111 @@
+"""One host name stands for all members, and perhaps for a stranger."""
+
+import socket
+import ssl
+import threading
+from contextlib import ExitStack
+from random import Random
+
+import pytest
+
+from kvdb.client import TLS, NotTrusted, Unavailable
+from kvdb.client.network.hosts.address_order import AddressOrder
+from tests.client.network.transports import connect, over_all_transports
+from tests.client.network.web_server import Handler, Server
+from tests.support.certificates import Authority
+
+HOSTS = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
+
+
+class Name:
+    """Servers at one port of the `HOSTS`, which every name resolves to."""
+
+    def __init__(self, stack, directory):
+        self.own = Authority(directory / "own")
+        self.other = Authority(directory / "other")
+        self.tls = TLS.from_files(self.own.path)
+        self.port = 0
+        self._stack = stack
+
+    def serve(self, host, authority):
+        """Serve with a certificate of `authority`, or without TLS; return the puts."""
+        server = self._stack.enter_context(Server((host, self.port), Handler))
+        server.values, server.closed = {}, threading.Semaphore(0)
+        self.port = server.server_port
+        if authority is not None:
+            pair = authority.issue("db.test", "localhost")
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(pair.cert, pair.key)
+            server.socket = context.wrap_socket(
+                server.socket, server_side=True, do_handshake_on_connect=False
+            )
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        self._stack.callback(server.shutdown)
+        return server.values
+
+    def put(self, kind, host="db.test", **options):
+        url = f"https://{host}:{self.port}"
+        with connect(kind, url, tls=self.tls, **{"spread": False, **options}) as client:
+            client.put("/k", "")
+
+
+@pytest.fixture
+def name(tmp_path, monkeypatch):
+    def addresses(_, port, *__, **___):
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (h, port)) for h in HOSTS]
+
+    monkeypatch.setattr(socket, "getaddrinfo", addresses)
+    with ExitStack() as stack:
+        yield Name(stack, tmp_path)
+
+
+@over_all_transports
+def test_strangers_are_passed_over_and_get_no_request(kind, name):
+    authorities = name.other, name.other, name.own
+    puts = [name.serve(*pair) for pair in zip(HOSTS, authorities, strict=True)]
+    name.put(kind)
+    assert puts == [{}, {}, {"/k": b""}]
+
+
+@over_all_transports
+def test_a_name_is_untrusted_if_all_of_its_addresses_are(kind, name):
+    for host in HOSTS:
+        name.serve(host, name.other)
+    with pytest.raises(NotTrusted, match=r"\d: its certificate is not signed"):
+        name.put(kind)
+
+
+@over_all_transports
+def test_a_stranger_beside_members_that_are_down_is_an_outage(kind, name):
+    name.serve(HOSTS[1], name.other)
+    with pytest.raises(Unavailable) as raised:
+        name.put(kind, timeout=1)
+    assert type(raised.value) is Unavailable
+
+
+@over_all_transports
+def test_one_verdict_counts_for_localhost(kind, name):
+    name.serve(HOSTS[1], name.other)
+    with pytest.raises(NotTrusted):
+        name.put(kind, "localhost")
+
+
+@pytest.mark.slow
+@over_all_transports
+def test_clients_spread_over_the_addresses(kind, name):
+    puts = [name.serve(host, name.own) for host in HOSTS]
+    name.put(kind)
+    assert list(map(len, puts)) == [1, 0, 0]
+    for _ in range(60):
+        name.put(kind, spread=True)
+    assert all(puts)
+
+
+def test_spreading_keeps_the_order_of_the_families_and_each_choice():
+    found = ["::1", "::2", "10.0.0.1", "::3", "10.0.0.2"]
+    orders = [AddressOrder(Random(seed).randbytes) for seed in range(30)]
+    arranged = [order.arrange(found) for order in orders]
+    assert {one[0] for one in arranged} == {"::1", "::2", "::3"}
+    for order, one in zip(orders, arranged, strict=True):
+        assert [":" in address for address in one] == [True, True, False, True, False]
+        assert order.arrange(found) == one
