@@ -39,7 +39,7 @@ def listen_at_peer_url(
     address, port = settings.peer_listen_address(*parse_peer_url(url))
     try:
         listening = host.reactor.listenTCP(
-            port, security.for_members(url, factory), interface=address
+            port, security.for_members(url, factory), interface=host.address_of(address)
         )
     except CannotListenError as error:
         why = cannot_listen(error.socketError)
