@@ -132,6 +132,12 @@ def test_it_outlasts_its_replacement(ctl, tmp_path):
     )
 
 
+@pytest.mark.parametrize("text", ["a: {b: c?d}\n", "a: b\t# c\n"])
+def test_yaml_that_only_libyaml_reads_is_refused_with_a_remedy(ctl, tmp_path, text):
+    (tmp_path / "a.yaml").write_text(text)
+    assert "tabs with spaces and quote" in ctl("import", tmp_path / "a.yaml", status=4)
+
+
 def test_import_and_export(ctl, tmp_path):
     (tmp_path / "a.yaml").write_text("b: from yaml\n")
     ctl("import", tmp_path / "a.yaml", "--dest-prefix", "/in/")

@@ -207,6 +207,18 @@ def test_all_spellings_get_the_winning_value(
             assert f"{name} (as " in shell.error
 
 
+@pytest.mark.parametrize("inherited", ["UTC", "CET"])
+@pytest.mark.parametrize("name", ["username", "tz", "editor"])
+def test_a_variable_of_the_login_overrides_only_itself(
+    shell, monkeypatch, name, inherited
+):
+    environment = {name.upper(): inherited}
+    monkeypatch.setattr(variables, "inherited_environment", lambda: environment)
+    put(shell, {f"/a/{name}": "CET"})
+    assert run(shell, "--env /a/") == (42, {name: "CET"})
+    assert (f"set {name} to override it" in shell.error) == (inherited != "CET")
+
+
 @pytest.mark.parametrize("cut_off", [1, 2, 3])
 def test_stale_settings_are_the_last_resort(shell, cut_off):
     put(shell, {"/a/A": "1"})
