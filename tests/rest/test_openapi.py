@@ -21,6 +21,7 @@ from kvdb.rest.endpoints import ENDPOINTS, openapi_document
 from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS
 from kvdb.rest.openapi.schemas import SCHEMAS
 from tests.rest.addresses import address
+from tests.support import ROOT
 from tests.support.local_database import Server
 
 each_row = pytest.mark.parametrize(
@@ -86,7 +87,8 @@ def test_the_query_parameters_are_those_of_the_handler(row, monkeypatch):
 def test_conditions_are_described_where_they_are_supported(row):
     if (row.method, row.path) not in MERGED_ROWS:
         headers = {name.lower() for name in described(row, "header")}
-        assert headers - {"last-event-id"} <= set(row.heeds)
+        others = {"last-event-id", "x-kvdb-routine", "x-kvdb-confirm-ms"}
+        assert headers - others <= set(row.heeds)
         assert set(row.heeds) - {"idempotency-key"} <= headers
 
 
@@ -152,3 +154,11 @@ def test_a_step_of_a_transaction_is_one_object_with_all_fields():
 def test_a_backup_has_a_media_type_that_generators_know():
     success = DESCRIPTIONS["GET", "/_/snapshot"].responses[200]
     assert "application/octet-stream" in success["content"]
+
+
+def test_every_header_of_kvdb_in_the_reference_is_described():
+    page = (ROOT / "docs/reference/http-api.md").read_text()
+    document = json.dumps(openapi_document())
+    headers = set(re.findall(r"X-Kvdb-[\w-]+", page))
+    assert "X-Kvdb-Routine" in headers
+    assert {name for name in headers if f'"{name}"' not in document} == set()

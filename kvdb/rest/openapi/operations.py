@@ -10,7 +10,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from kvdb.common.api_limits import MAX_REVISION, MAX_TOP_DEPTH, MAX_TOP_ITEMS
+from kvdb.common.api_limits import (
+    CONFIRM_STEP_MS,
+    MAX_REVISION,
+    MAX_TOP_DEPTH,
+    MAX_TOP_ITEMS,
+)
 from kvdb.common.integers import MAX_MAGNITUDE
 from kvdb.etcd.transports.gateway import HTTP_STATUSES, PATHS
 from kvdb.rest.handlers import leases, listing, top
@@ -85,6 +90,11 @@ _KEY_LIMIT: Final = _limit(listing.DEFAULT_KEYS, listing.MAX_KEYS)
 _LEASE_LIMIT: Final = _limit(leases.DEFAULT_ITEMS, leases.MAX_ITEMS)
 _LEASE: Final = parameter("path", "id", LEASE_ID)
 _MEMBER: Final = parameter("path", "id", MEMBER_ID)
+_ROUTINE: Final = parameter(
+    "header",
+    "X-Kvdb-Routine",
+    boolean("The renewal runs in the background, and may wait to share a commit."),
+)
 _IDEMPOTENCY_KEY: Final = parameter(
     "header",
     "Idempotency-Key",
@@ -322,6 +332,15 @@ _KEYS: Final[dict[Row, Operation]] = {
                     pattern="^[0-9]*$",
                 ),
             ),
+            parameter(
+                "header",
+                "X-Kvdb-Confirm-Ms",
+                integer(
+                    "Ask for an event `confirmed` at this interval in milliseconds,"
+                    " which proves that the stream has missed no change.",
+                    minimum=CONFIRM_STEP_MS,
+                ),
+            ),
         ),
         errors=(410, 414),
         description="The response lasts as long as the connection, so read it as a"
@@ -407,7 +426,7 @@ _LEASES: Final[dict[Row, Operation]] = {
         "leases",
         "Renew a lease",
         {200: _json("The lease lasts for its whole time to live again.", "Lease")},
-        (_LEASE,),
+        (_LEASE, _ROUTINE),
         errors=(404,),
         description="The client needs `write` on the keys of the lease.",
     ),
