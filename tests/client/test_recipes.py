@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -69,6 +70,7 @@ def test_the_blocking_examples(cluster, capsys, monkeypatch):
     assert names["is_allowed"]("ann")
     assert names["invoices"].count() == 0
     assert names["dead_letters"].claim(timeout=0).value == b"not a number"
+    assert "gave up on not a number" in printed
     assert client.get("/reports").value == b"3"
     assert client.get("/report").value == b"done"
     assert client.count("/services/") == client.count("/scheduler/") == 0
@@ -111,6 +113,45 @@ def test_a_blocking_leader_outlasts_an_outage_and_its_own_failure(cluster):
 
     cluster.client().lead("/leader", work)
     assert tokens[0] < tokens[1] < tokens[2]
+
+
+def test_the_worker_outlasts_outages_and_stops_cleanly(cluster, monkeypatch, caplog):
+    handlers = {}
+    monkeypatch.setattr("signal.signal", handlers.__setitem__)
+    names = run(python_blocks("recipes.md", "Leader election"))
+    client, later = names["client"], cluster.reactor.callLater
+    [worker] = [block for block in BLOCKING if "def run_worker" in block]
+    exec(worker, names)
+    orders = client.queue("/shop/orders")
+    for order in "abc":
+        orders.put(order)
+    # A migration holds the lock for longer than the first outage.
+    lease = client.create_lease(100)
+    client.put("/shop/schema/1", "", lease=lease)
+    put = client.put
+
+    def begin_outage():
+        for member in cluster.members.values():
+            member.stop()
+            later(35, member.start)
+
+    def put_before_an_outage(*arguments):
+        client.put = put
+        put(*arguments)
+        begin_outage()
+        cluster.advance(20)
+
+    def stop():
+        handlers[signal.SIGTERM]()
+
+    client.put = put_before_an_outage
+    later(5, begin_outage)
+    later(400, stop)
+    begun = cluster.reactor.seconds()
+    names["run_worker"]()
+    assert 400 <= cluster.reactor.seconds() - begun < 402
+    assert (client.count("/shop/shipped/"), orders.count()) == (3, 0)
+    assert "queues again" in caplog.text and "the lock was lost" in caplog.text
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """Real programs under `kvdbctl run`, on a cluster with TLS and a narrow role."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from contextlib import suppress
 import pytest
 
 from kvdb.common.portable import process_states
+from tests.support import ROOT
 from tests.support import secured as secured_cluster
 from tests.support.console_docs import Shell, steps_of
 from tests.support.kvdbctl import KVDBCTL
@@ -191,6 +193,14 @@ def test_two_web_servers(secured, start, tmp_path, monkeypatch):
 def test_the_guide(member, tmp_path, heading):
     shell = Shell(tmp_path, {}, {"KVDB_ENDPOINTS": member})
     shell.type(steps_of("docs/guides/any-program.md", heading))
+
+
+def test_the_role_of_the_guide_covers_its_examples():
+    page = (ROOT / "docs/guides/any-program.md").read_text()
+    granted = tuple(re.findall(r"role grant web readwrite (\S+)", page))
+    written = re.findall(r"(?:--register|--wait 0|--ttl \d+) (/\S+)", page)
+    assert len(written) == 3
+    assert all(key.startswith(granted) for key in written)
 
 
 def test_with_variables_alone_the_command_replaces_kvdbctl(member, start):
