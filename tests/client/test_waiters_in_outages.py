@@ -72,6 +72,16 @@ def test_a_waiter_whose_lease_lives_outlasts_failed_reads():
     assert line.outcomes == [True]
 
 
+def test_a_candidate_queues_again_with_its_latest_value():
+    line = Line("election")
+    line.wait()
+    line.cluster.run(line.waiter.proclaim("moved"))
+    line.stop(3 * TTL)
+    line.start()
+    line.hand_over()
+    assert line.cluster.run(line.client.owner("/l")).value == b"moved"
+
+
 def test_only_the_loss_of_the_lock_is_announced():
     line, losses = Line(), []
     line.waiter.lease.when_lost().addCallback(losses.append)

@@ -27,18 +27,20 @@ class Name:
         self.port = 0
         self._stack = stack
 
-    def serve(self, host, authority):
-        """Serve with a certificate of `authority`, or without TLS; return the puts."""
+    def serve(self, host, authority, trusted=None):
+        """Serve with a certificate of `authority`, and return the puts."""
         server = self._stack.enter_context(Server((host, self.port), Handler))
         server.values, server.closed = {}, threading.Semaphore(0)
         self.port = server.server_port
-        if authority is not None:
-            pair = authority.issue("db.test", "localhost")
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            context.load_cert_chain(pair.cert, pair.key)
-            server.socket = context.wrap_socket(
-                server.socket, server_side=True, do_handshake_on_connect=False
-            )
+        pair = authority.issue("db.test", "localhost")
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(pair.cert, pair.key)
+        if trusted is not None:
+            context.load_verify_locations(trusted.path)
+            context.verify_mode = ssl.CERT_REQUIRED
+        server.socket = context.wrap_socket(
+            server.socket, server_side=True, do_handshake_on_connect=False
+        )
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         self._stack.callback(server.shutdown)
         return server.values
@@ -65,6 +67,17 @@ def test_strangers_are_passed_over_and_get_no_request(kind, name):
     puts = [name.serve(*pair) for pair in zip(HOSTS, authorities, strict=True)]
     name.put(kind)
     assert puts == [{}, {}, {"/k": b""}]
+
+
+@over_all_transports
+def test_addresses_that_refuse_the_clients_certificate_are_passed_over(kind, name):
+    pair = name.own.issue()
+    name.tls = TLS.from_files(name.own.path, pair.cert, pair.key)
+    for host in HOSTS[:2]:
+        name.serve(host, name.own, trusted=name.other)
+    puts = name.serve(HOSTS[2], name.own, trusted=name.own)
+    name.put(kind)
+    assert puts == {"/k": b""}
 
 
 @over_all_transports

@@ -20,7 +20,10 @@ class AddressOrder:
 
     @param entropy: returns random bytes, with which each address gets a lasting rank
         within its family (IPv4 or IPv6); None to keep the resolver's order.
+    @ivar count: how many addresses the last lookup has found.
     """
+
+    count = 1
 
     def __init__(self, entropy: Callable[[int], bytes] | None = None) -> None:
         self._entropy = entropy
@@ -31,7 +34,7 @@ class AddressOrder:
 
     def arrange(self, addresses: Sequence[str]) -> list[str]:
         """Return the `addresses` that a lookup has found, in the order to try them."""
-        known = self._failed
+        known, self.count = self._failed, len(addresses)
         failed = self._failed = {one: known[one] for one in addresses if one in known}
         spread = self._spread(addresses)
         return sorted(spread, key=lambda one: failed.get(one, float("-inf")))
