@@ -40,14 +40,14 @@ class Need:
     def is_met_by(self, principal: Principal) -> bool:
         """Whether `principal` has the required permission."""
         match self.right:
-            case Right.NOTHING:
-                return True
-            case Right.ANY_ROLE:
-                return principal.is_known
             case Right.READ:
                 return covers(principal.readable, self.keys)
             case Right.WRITE:
                 return covers(principal.writable, self.keys)
+            case Right.NOTHING:
+                return True
+            case Right.ANY_ROLE:
+                return principal.is_known
             case Right.WRITE_ANY:
                 return bool(principal.write or principal.write_ranges)
             case Right.METRICS:

@@ -7,9 +7,12 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 from typing import Final
 
 from attrs import frozen
+
+_LOW: Final = attrgetter("low")
 
 
 @frozen(slots=True)
@@ -57,14 +60,17 @@ def range_at(ranges: Sequence[KeyRange], key: bytes) -> KeyRange | None:
     Return the last range that begins at or before `key`; None if there is none.
     `ranges` must be a result of `merged`.
     """
-    place = bisect_right(ranges, key, key=lambda one: one.low)
+    place = bisect_right(ranges, key, key=_LOW)
     return ranges[place - 1] if place else None
 
 
 def covers(ranges: Sequence[KeyRange], wanted: KeyRange) -> bool:
     """Whether every key of `wanted` is in one of `ranges`, a result of `merged`."""
-    found = range_at(ranges, wanted.low)
-    return found is not None and (found.contains(wanted) or wanted.low not in wanted)
+    # Every request with accounts comes here, so this calls no other function.
+    if not (place := bisect_right(ranges, wanted.low, key=_LOW)):
+        return False
+    end, high = ranges[place - 1].high, wanted.high
+    return end is None or (high is not None and (high <= end or high <= wanted.low))
 
 
 ALL_KEYS: Final = KeyRange(b"", None)

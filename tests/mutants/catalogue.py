@@ -33,6 +33,7 @@ class Mutant:
 
 
 _REJOINS: Final = "tests/simulation/test_rejoins.py"
+_REMEMBERED: Final = "tests/access/test_remembered_tokens.py"
 
 MUTANTS: Final = (
     # Harm that only an operator's accidents bring out.
@@ -1842,7 +1843,7 @@ MUTANTS: Final = (
     Mutant(
         "access: the keys of a transaction are not checked",
         "rest/handlers/transactions.py",
-        "request.require(need)",
+        "check_right(request.principal, need)",
         "pass",
         tests="tests/rest/handlers/test_leases.py",
     ),
@@ -1877,22 +1878,22 @@ MUTANTS: Final = (
     Mutant(
         "access: a revoked secret stays in the cache",
         "access/guard.py",
-        "            if user is not None and user.hashed == before.hashed:\n",
-        "            if user is not None:\n",
+        "user.hashed is before.hashed or user.hashed == before.hashed",
+        "True",
         tests="tests/access",
     ),
     Mutant(
         "access: a member that lags checks rights without a read barrier",
         "rest/authorization.py",
-        "        await wait_for(guard.confirm(is_renewal))\n",
-        "",
+        "partial(guard.confirm, is_urgent=True) if is_renewal else guard.confirm",
+        "lambda task: task.callback(None)",
         tests="tests/etcd/services/test_auth.py",
     ),
     Mutant(
         "access: a member that has not caught up grants everything",
         "rights/accounts.py",
-        "        may_lag = is_closed or not self._has_caught_up\n",
-        "        may_lag = is_closed\n",
+        "if guard.awaits_accounts or not self._has_caught_up:",
+        "if guard.awaits_accounts:",
         tests="tests/etcd/services/test_auth.py",
     ),
     Mutant(
@@ -1901,6 +1902,48 @@ MUTANTS: Final = (
         '        signed = f"{user.hashed}\\n".encode() + claim\n',
         '        signed = b"\\n" + claim\n',
         tests="tests/access",
+    ),
+    *(
+        Mutant(
+            f"remembered token: it outlasts {what}",
+            "access/guard.py",
+            "        self._tokens.clear()\n",
+            "",
+            tests=f"{_REMEMBERED} -k {case}",
+        )
+        for case, what in (
+            ("role", "a revoked role"),
+            ("deleted", "its user"),
+            ("password", "its password"),
+        )
+    ),
+    Mutant(
+        "remembered token: it outlasts its key, with an access file",
+        "access/guard.py",
+        "if known is None or known.key != self.token_key:",
+        "if known is None:",
+        tests=_REMEMBERED,
+    ),
+    Mutant(
+        "remembered token: it does not expire",
+        "access/guard.py",
+        "return None if is_expired else known.principal",
+        "return known.principal",
+        tests=_REMEMBERED,
+    ),
+    Mutant(
+        "remembered token: a lagging member checks it without a read barrier",
+        "etcd/backend.py",
+        "barrier_for(self.database, self.permissions.guard),",
+        "lambda call: call.callback(None),",
+        tests=_REMEMBERED,
+    ),
+    Mutant(
+        "remembered token: it outlasts a snapshot",
+        "store/store.py",
+        "        self._load(staged)\n        self.accounts_changed()\n",
+        "        self._load(staged)\n",
+        tests=_REMEMBERED,
     ),
     Mutant(
         "access: failed attempts are not rate-limited",
@@ -2357,8 +2400,8 @@ MUTANTS: Final = (
     Mutant(
         "the permissions that a body requires are checked only once",
         "rest/authorization.py",
-        "    for one in (need, *request.needs):\n",
-        "    for one in (need,):\n",
+        "    for one in request.needs:\n",
+        "    for one in ():\n",
         tests="tests/contract -k waits",
     ),
     Mutant(
@@ -2457,8 +2500,8 @@ MUTANTS: Final = (
     Mutant(
         "a secret that was right stays so",
         "access/guard.py",
-        " and user.hashed == before.hashed",
-        "",
+        "or user.hashed == before.hashed",
+        "or True",
         tests="tests/access/test_changed_rules.py",
     ),
     Mutant(
@@ -2506,16 +2549,16 @@ MUTANTS: Final = (
     # Shortcuts.
     Mutant(
         "shortcut: the else of an update is read without permission",
-        "etcd/transactions/txn.py",
-        "backend.linearize(caller, plan_of(request).needs(), put.lease)",
-        "backend.linearize(caller, plan_of(request).needs()[:2], put.lease)",
+        "etcd/transactions/update.py",
+        "if read.key != key or read.range_end:",
+        "if False:",
         tests="tests/contract -k update",
     ),
     Mutant(
         "shortcut: an update uses a lease without permission",
         "etcd/transactions/txn.py",
-        "backend.linearize(caller, plan_of(request).needs(), put.lease)",
-        "backend.linearize(caller, plan_of(request).needs())",
+        "backend.change(caller, needs, write, (put.lease,))",
+        "backend.change(caller, needs, write)",
         tests="tests/contract -k update",
     ),
     Mutant(
@@ -2636,7 +2679,7 @@ MUTANTS: Final = (
     Mutant(
         "forwarded renewal: checked without a read barrier",
         "queries/forwarded_renewals.py",
-        "await wait_for(rights_barrier(self._database, guard, is_urgent=True))",
+        "await rights_barrier(self._database, guard, is_urgent=True)",
         "pass",
         tests="tests/queries/test_forwarded_renewals.py",
     ),
