@@ -15,7 +15,7 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 `wrk`, `goload`       clients: bare HTTP requests in closed loops; all other loads
 `fill`, `attempts`    preloading keys; single writes, to measure availability
 `rounds`               one measurement; rounds, medians and ratios
-`comparison`           the suites tls, small-pages, http and renewals
+`comparison`           the suites tls, tls-open, small-pages, http and renewals
 `counts`               the suite counts
 `http_costs`           the suite http-costs
 `python_client`        the suite client

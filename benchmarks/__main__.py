@@ -25,7 +25,7 @@ from benchmarks import report
 from benchmarks.availability import failover
 from benchmarks.cliffs.pieces import PIECES
 from benchmarks.cliffs.suite import cliffs
-from benchmarks.comparison import http, renewals, small_pages, tls
+from benchmarks.comparison import http, renewals, small_pages, tls, tls_open
 from benchmarks.counts import counts
 from benchmarks.flood.suite import flood
 from benchmarks.footprint import memory
@@ -48,6 +48,7 @@ from benchmarks.systems import SYSTEMS
 
 WORK: Final[dict[str, Callable[[Run], None]]] = {
     "tls": tls,
+    "tls-open": tls_open,
     "small-pages": small_pages,
     "http": http,
     "renewals": renewals,
@@ -90,9 +91,9 @@ PRESETS: Final[dict[str, dict[str, object]]] = {
     "performance": {
         **_GOALS,
         "suites": (
-            *("tls", "small-pages", "http", "renewals", "counts", "http-costs"),
-            *("client", "failover", "memory", "cliffs", "recipes", "idle"),
-            *("flood", "slow"),
+            *("tls", "tls-open", "small-pages", "http", "renewals", "counts"),
+            *("http-costs", "client", "failover", "memory", "cliffs", "recipes"),
+            *("idle", "flood", "slow"),
         ),
         "systems": ("kvdb", "etcd-http", "kvdb-grpc", "etcd-grpc"),
         "repetitions": 3,

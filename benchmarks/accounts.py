@@ -21,18 +21,12 @@ TOKEN: Final = f"{USER}.{PASSWORD}"
 """The user's bearer token in kvdb's HTTP API."""
 
 
-def enable_accounts(address: str, tls: ssl.SSLContext | None, prefix: str) -> None:
+def enable_accounts(address: str, tls: ssl.SSLContext | None, *prefixes: str) -> None:
     """
-    Require a login, and allow `USER` to read and write the keys with `prefix`.
+    Require a login, and allow `USER` to read and write the keys with `prefixes`.
 
     @raise Failed: the member at `address` did not accept a step.
     """
-    end = prefix[:-1] + chr(ord(prefix[-1]) + 1)
-    permission = {
-        "permType": "READWRITE",
-        "key": base64.b64encode(prefix.encode()).decode(),
-        "range_end": base64.b64encode(end.encode()).decode(),
-    }
     steps: list[tuple[str, dict[str, object]]] = []
     for name in ("root", USER):
         steps += [
@@ -40,7 +34,15 @@ def enable_accounts(address: str, tls: ssl.SSLContext | None, prefix: str) -> No
             ("role/add", {"name": name}),
             ("user/grant", {"user": name, "role": name}),
         ]
-    steps += [("role/grant", {"name": USER, "perm": permission}), ("enable", {})]
+    for prefix in prefixes:
+        end = prefix[:-1] + chr(ord(prefix[-1]) + 1)
+        permission = {
+            "permType": "READWRITE",
+            "key": base64.b64encode(prefix.encode()).decode(),
+            "range_end": base64.b64encode(end.encode()).decode(),
+        }
+        steps.append(("role/grant", {"name": USER, "perm": permission}))
+    steps.append(("enable", {}))
     for call, fields in steps:
         request = Request("POST", f"/v3/auth/{call}", json.dumps(fields).encode())
         answer = ask(address, request, PATIENCE_SECONDS, tls=tls)

@@ -1,8 +1,9 @@
 """
 The suites that compare kvdb's rates with etcd's for docs/reference/performance.md.
 
-* B{tls} uses a cluster as programs do: TLS on every connection, requests to all
-  members, values of 2 KB, and seven shapes of request.
+* B{tls} uses a cluster as programs do: TLS on every connection, a user with one role,
+  requests to all members, values of 2 KB, and seven shapes of request.
+* B{tls-open} is the same without accounts, as Kubernetes runs.
 * B{small-pages} reads the pages of the suite tls with small values, where the cost per
   key matters more than the cost per byte.
 * B{http} sends the puts and gets of the suite tls as kvdb's Python client does, with a
@@ -52,12 +53,23 @@ TLS_REQUESTS: Final = {
 
 def tls(run: Run) -> None:
     """Run the suite tls: both stores over gRPC with TLS, through all members."""
-    points = [
-        point
-        for kind, name in TLS_REQUESTS.items()
-        for point in _tls_points(run.settings, kind, name, TLS_VALUE_BYTES)
-    ]
+    points = list(map(_logging_in, _all_tls_points(run.settings)))
     run.rounds_on_one_cluster("tls", points, OVER_GRPC, tls=True)
+
+
+def tls_open(run: Run) -> None:
+    """Run the suite tls-open: the suite tls without accounts."""
+    points = list(_all_tls_points(run.settings))
+    run.rounds_on_one_cluster("tls-open", points, OVER_GRPC, tls=True)
+
+
+def _all_tls_points(settings: Settings) -> Iterator[Point]:
+    for kind, name in TLS_REQUESTS.items():
+        yield from _tls_points(settings, kind, name, TLS_VALUE_BYTES)
+
+
+def _logging_in(point: Point) -> Point:
+    return evolve(point, load=evolve(point.load, logs_in=True))
 
 
 def small_pages(run: Run) -> None:
@@ -91,7 +103,7 @@ def _tls_points(
 def http(run: Run) -> None:
     """Run the suite http: kvdb's HTTP API against etcd's gRPC, with TLS and tokens."""
     points = [
-        evolve(point, load=evolve(point.load, logs_in=True))
+        _logging_in(point)
         for kind in (Kind.PUT, Kind.GET)
         for point in _tls_points(run.settings, kind, kind.value, TLS_VALUE_BYTES)
     ]

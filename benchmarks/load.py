@@ -23,6 +23,9 @@ MAX_KEYS: Final = 10**8
 MAX_FILLED_BYTES: Final = 1 << 26
 """Maximum size of all preloaded values; with large values, fewer keys are used."""
 
+OWN_PREFIX: Final = "/updated/"
+"""Begins the keys that belong to one caller; `ownPrefix` in goload/grpc.go."""
+
 KEY_PREFIX: Final = "k"
 
 TEXT_STEPS: Final = 1 << 14

@@ -37,7 +37,7 @@ OURS: Final = "kvdb"
 OURS_OVER_GRPC: Final = "kvdb-grpc"
 ETCD: Final = "etcd-grpc"
 NOTHING: Final = "–"
-SUITES_WITH_MEAN: Final = ("tls",)
+SUITES_WITH_MEAN: Final = ("tls", "tls-open")
 """The suites whose table of ratios ends with the geometric mean of all points."""
 
 

@@ -14,8 +14,9 @@ from benchmarks.load import Skew
 from benchmarks.slow.cells import CELLS
 
 SUITES: Final = (
-    *("tls", "small-pages", "http", "renewals", "counts", "http-costs", "client"),
-    *("failover", "memory", "scale", "cliffs", "recipes", "idle", "flood", "slow"),
+    *("tls", "tls-open", "small-pages", "http", "renewals", "counts", "http-costs"),
+    *("client", "failover", "memory", "scale", "cliffs", "recipes", "idle", "flood"),
+    "slow",
 )
 """In the order in which they run."""
 

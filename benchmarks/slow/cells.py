@@ -23,7 +23,8 @@ class Cell:
         members; None for no limit.  With a limit, the load includes large values.
     @ivar round_trip_seconds: the time that is added to a round trip between members.
     @ivar is_timed: whether the cell compares latencies of a few milliseconds.  It then
-        has the machine to itself, and sends one request at a time.
+        has the machine to itself, and sends one request at a time, as a user with
+        one role.
     """
 
     name: str

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import grpc
 
+from benchmarks.accounts import PASSWORD, USER
 from benchmarks.latency import Histogram, Latency
 from benchmarks.process import Failed
 from kvdb.etcd import messages
@@ -33,6 +34,7 @@ STEPS_PER_SECOND: Final = 9
 LARGE_PUT_STEPS: Final = 10 * STEPS_PER_SECOND
 """Steps between large puts.  The thinnest link needs less than half of that time."""
 
+SMALL_PREFIX: Final = "/small/"
 SMALL_VALUE_BYTES: Final = 64
 LARGE_VALUE_BYTES: Final = 1_000_000
 
@@ -71,6 +73,7 @@ class Client:
         ]
         self._random = random.Random(seed)
         self._lease_ids: list[int] = []
+        self._metadata: list[tuple[str, str]] = []
         self._ended: queue.SimpleQueue[tuple[Call, float, Any]] = queue.SimpleQueue()
         # grpcio cancels a call whose future is no longer referenced.
         self._futures: list[Any] = []
@@ -81,6 +84,19 @@ class Client:
     def __exit__(self, *_: object) -> None:
         for channel in self._channels:
             channel.close()
+
+    def log_in(self) -> None:
+        """
+        Send the token of the user in `benchmarks.accounts` with all further requests.
+
+        @raise Failed: the login was refused.
+        """
+        request = messages.AuthenticateRequest(name=USER, password=PASSWORD)
+        future = self._start(0, "Auth/Authenticate", request)
+        if error := future.exception():
+            raise Failed(f"the login has failed: {error.details()}")
+        token = messages.AuthenticateResponse.FromString(future.result()).token
+        self._metadata = [("token", token)]
 
     def grant_leases(self, seconds: int = LEASE_SECONDS) -> None:
         """
@@ -145,7 +161,7 @@ class Client:
         return len(self._futures), dict(errors), latencies
 
     def _request(self, call: Call, index: int) -> tuple[str, Any]:
-        key = b"/small/%d" % index
+        key = f"{SMALL_PREFIX}{index}".encode()
         if call is Call.GET:
             return "KV/Range", messages.RangeRequest(key=key)
         if call is Call.RENEWAL:
@@ -163,7 +179,7 @@ class Client:
     def _start(self, index: int, method: str, request: Any) -> Any:
         """Start a call, and return the future of its serialized response."""
         stub = self._channels[index].unary_unary(f"/etcdserverpb.{method}")
-        return stub.future(request.SerializeToString(), timeout=TIMEOUT_SECONDS)
+        return stub.future(request.SerializeToString(), TIMEOUT_SECONDS, self._metadata)
 
 
 def error_of(call: Call, future: Any) -> str | None:

@@ -15,13 +15,14 @@ from collections.abc import Callable, Iterator, Sequence
 
 from attrs import define, field
 
+from benchmarks.accounts import enable_accounts
 from benchmarks.process import Failed
 from benchmarks.run import Run
 from benchmarks.slow import syncs
 from benchmarks.slow.cells import CELLS, SUITE, Cell, Outcome
 from benchmarks.slow.client import LEASE_SECONDS, STEPS_PER_SECOND, Client, calls_at
 from benchmarks.slow.links import Relay
-from benchmarks.slow.timing import TimingClient
+from benchmarks.slow.timing import PREFIXES, TimingClient
 from benchmarks.systems.base import GrpcCluster, fresh_directory, running
 
 
@@ -152,6 +153,9 @@ def _started(run: Run, cell: Cell, kind: type[GrpcCluster]) -> Iterator[_Trial]:
             addresses, run.settings.seed
         )
         trial = _Trial(cell, cluster, stack.enter_context(client))
+        if cell.is_timed:
+            enable_accounts(leader.address, None, *PREFIXES)
+            client.log_in()
         with trial.slowness:
             yield trial
 

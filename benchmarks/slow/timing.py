@@ -15,7 +15,7 @@ from typing import Any, Final
 import grpc
 
 from benchmarks.latency import Histogram, Latency
-from benchmarks.slow.client import TIMEOUT_SECONDS, Call, Client
+from benchmarks.slow.client import SMALL_PREFIX, TIMEOUT_SECONDS, Call, Client
 from kvdb.etcd import messages
 
 PUT: Final = "put"
@@ -24,6 +24,9 @@ LOCK: Final = "lock and unlock"
 
 _LOCK_PREFIX: Final = b"/lock/"
 _AFTER_LOCK_PREFIX: Final = b"/lock0"
+
+PREFIXES: Final = (SMALL_PREFIX, _LOCK_PREFIX.decode())
+"""The prefixes of all keys that a `TimingClient` uses."""
 
 
 def label_of(operation: str, *, at_leader: bool) -> str:
@@ -101,7 +104,7 @@ class TimingClient(Client):
         began = time.monotonic()
         try:
             for stub, data in prepared:
-                stub(data, timeout=TIMEOUT_SECONDS)
+                stub(data, TIMEOUT_SECONDS, self._metadata)
         except grpc.RpcError as error:
             self._errors[f"{label}: {error.details() or error.code().name}"] += 1
         else:
