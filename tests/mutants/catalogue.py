@@ -84,7 +84,7 @@ MUTANTS: Final = (
         "leased = leased_key(self.lease); leased.guard(self.key, self.revision); "
         "self.lease.when_lost().addCallback("
         "lambda _: leased.tasks.start(leased.resume(self.key, self.revision)))",
-        seed=216,
+        seed=2,
         mode="recipes",
     ),
     Mutant(
@@ -100,7 +100,7 @@ MUTANTS: Final = (
         "client/locks.py",
         "if may_requeue and timeout != 0:",
         "if False:",
-        seed=9,
+        seed=10,
         mode="recipes",
     ),
     Mutant(
