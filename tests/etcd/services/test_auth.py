@@ -26,6 +26,7 @@ from kvdb.etcd.messages import (
     LeaseTimeToLiveRequest,
     PutRequest,
     RangeRequest,
+    TxnRequest,
     WatchCreateRequest,
     WatchRequest,
 )
@@ -428,3 +429,14 @@ def test_a_watch_with_an_old_token_is_refused_as_go_clients_expect(
         member.server.clock.pump([0.01] * 5)
         [refusal] = stream.sent
         assert refusal.cancel_reason == f"rpc error: {reason}"
+
+
+@pytest.mark.parametrize("has_accounts", [True, False])
+def test_an_invalid_update_is_refused_before_its_credentials(has_accounts):
+    member = Member()
+    if has_accounts:
+        enable_accounts(member.database, GRANTS)
+    request = TxnRequest(compare=[{"key": b"/k"}])
+    request.success.add().request_put.key = b"/k"
+    request.failure.add().request_range.MergeFrom(RangeRequest(key=b"/k", sort_order=9))
+    assert member.call("KV/Txn", request, token="x").code is Code.INVALID_ARGUMENT
