@@ -4,8 +4,8 @@ The suites that compare kvdb's rates with etcd's for docs/reference/performance.
 * B{tls} uses a cluster as programs do: TLS on every connection, a user with one role,
   requests to all members, values of 2 KB, and seven shapes of request.
 * B{tls-open} is the same without accounts, as Kubernetes runs.
-* B{small-pages} reads the pages of the suite tls with small values, where the cost per
-  key matters more than the cost per byte.
+* B{small-pages} reads the pages of the suite tls-open with small values, where the cost
+  per key matters more than the cost per byte.
 * B{http} sends the puts and gets of the suite tls as kvdb's Python client does, with a
   token.  etcd gets them over gRPC, its faster API, with a token too.
 * B{renewals} renews leases on the leader as fast as it responds.

@@ -38,6 +38,9 @@ SMALL_PREFIX: Final = "/small/"
 SMALL_VALUE_BYTES: Final = 64
 LARGE_VALUE_BYTES: Final = 1_000_000
 
+Metadata = list[tuple[str, str]]
+
+_STATUS: Final = "Maintenance/Status"
 _CHANNEL_OPTIONS: Final = [("grpc.enable_retries", 0), ("grpc.enable_http_proxy", 0)]
 
 
@@ -73,7 +76,8 @@ class Client:
         ]
         self._random = random.Random(seed)
         self._lease_ids: list[int] = []
-        self._metadata: list[tuple[str, str]] = []
+        self._metadata: Metadata = []
+        self._root_metadata: Metadata = []
         self._ended: queue.SimpleQueue[tuple[Call, float, Any]] = queue.SimpleQueue()
         # grpcio cancels a call whose future is no longer referenced.
         self._futures: list[Any] = []
@@ -91,12 +95,15 @@ class Client:
 
         @raise Failed: the login was refused.
         """
-        request = messages.AuthenticateRequest(name=USER, password=PASSWORD)
+        self._metadata, self._root_metadata = map(self._token_of, (USER, "root"))
+
+    def _token_of(self, name: str) -> Metadata:
+        request = messages.AuthenticateRequest(name=name, password=PASSWORD)
         future = self._start(0, "Auth/Authenticate", request)
         if error := future.exception():
             raise Failed(f"the login has failed: {error.details()}")
-        token = messages.AuthenticateResponse.FromString(future.result()).token
-        self._metadata = [("token", token)]
+        response = messages.AuthenticateResponse.FromString(future.result())
+        return [("token", response.token)]
 
     def grant_leases(self, seconds: int = LEASE_SECONDS) -> None:
         """
@@ -120,7 +127,7 @@ class Client:
         @raise Failed: no member responded.
         """
         futures = [
-            self._start(index, "Maintenance/Status", messages.StatusRequest())
+            self._start(index, _STATUS, messages.StatusRequest())
             for index in range(len(self._channels))
         ]
         terms = [
@@ -179,7 +186,9 @@ class Client:
     def _start(self, index: int, method: str, request: Any) -> Any:
         """Start a call, and return the future of its serialized response."""
         stub = self._channels[index].unary_unary(f"/etcdserverpb.{method}")
-        return stub.future(request.SerializeToString(), TIMEOUT_SECONDS, self._metadata)
+        # etcd tells its status only to root.
+        login = self._root_metadata if method == _STATUS else self._metadata
+        return stub.future(request.SerializeToString(), TIMEOUT_SECONDS, login)
 
 
 def error_of(call: Call, future: Any) -> str | None:
