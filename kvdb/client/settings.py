@@ -97,7 +97,8 @@ class Settings(ProcessLocal):
             a name, and return to the chosen endpoint after a failure; False to use them
             in the given order.
         @param identity: names this process to whoever asks who holds one of its locks
-            or jobs.  Without `endpoints`, the default is `KVDB_IDENTITY`.
+            or jobs; by default, its host and process id.  Without `endpoints`,
+            `KVDB_IDENTITY` comes before that.  Either may be empty.
         @raise TypeError, ValueError: an argument is invalid; the message says which.
         """
         if identity is None and endpoints is None:

@@ -15,6 +15,7 @@ from kvdb.client.errors import (
     Forbidden,
     Unauthorized,
 )
+from kvdb.client.identity import Identity
 from kvdb.client.leased.tasks import Flag, Tasks
 from kvdb.client.leases import KeptLease
 from kvdb.client.logs import logger
@@ -59,7 +60,7 @@ class Context:
     calls: Calls
     additions: AdditionSupport
     compound: Compound
-    identity: bytes
+    identity: Identity
 
     def now(self) -> float:
         """The time in seconds by the client's clock."""

@@ -1,11 +1,15 @@
 """Who holds a lock or a job."""
 
 import json
+import os
 
 import pytest
 from twisted.internet.defer import Deferred
 
-from kvdb.client import sync
+from kvdb.client import ClientError, sync
+from kvdb.client.testing import FakeCluster
+from kvdb.rest.context import RestSettings
+from kvdb.rest.server import make_site
 from tests.support.shell import Shell
 
 
@@ -24,7 +28,7 @@ def test_contenders_are_shown_in_their_order(shell):
     cluster, locks = shell.cluster, []
     assert owners(shell, "/l") == []
     shell.run("put", "/l/longer/name", "")
-    for identity in ("first\x1b[2J", None, "third"):
+    for identity in ("first\x1b[2J", "", "third"):
         locks.append(cluster.client(identity=identity).lock("/l"))
         Deferred.fromCoroutine(locks[-1].acquire())
         cluster.advance(0.1)
@@ -33,7 +37,65 @@ def test_contenders_are_shown_in_their_order(shell):
     assert [(one["revision"], one["lease"]) for one in found] == [
         (lock.revision, lock.lease.id) for lock in locks
     ]
+    assert [one["state"] for one in found] == ["holds", "waits", "waits"]
     assert shell.run("owner", "/l")[1].splitlines()[1].endswith(rb"first\x1b[2J")
+
+
+def own_name():
+    return f"{os.uname().nodename}, pid {os.getpid()}".encode()
+
+
+@pytest.mark.parametrize(
+    ("line", "states"),
+    [
+        ("reader reader writer reader", "holds holds waits waits"),
+        ("writer reader", "holds waits"),
+        ("nameless nameless", "holds -"),
+        ("nameless writer nameless", "holds waits waits"),
+        ("place place place", "holds - -"),
+    ],
+)
+def test_the_state_is_shown_where_the_keys_show_it(shell, line, states):
+    client, nameless = shell.cluster.client(), shell.cluster.client(identity="")
+    kinds = {
+        "reader": lambda: client.lock("/l", shared=True),
+        "writer": lambda: client.lock("/l"),
+        "nameless": lambda: nameless.lock("/l"),
+        "place": lambda: client.semaphore("/l", 2),
+    }
+    for kind in line.split():
+        Deferred.fromCoroutine(kinds[kind]().acquire())
+        shell.cluster.advance(0.1)
+    assert [one.get("state", "-") for one in owners(shell, "/l")] == states.split()
+    head, *rows = shell.run("owner", "/l")[1].decode().splitlines()
+    assert [row[head.index("STATE") :].split()[0] for row in rows] == states.split()
+
+
+def test_the_default_identity_is_that_of_the_process_which_acquires(shell, monkeypatch):
+    cluster = shell.cluster
+    client = cluster.client()
+    lock, queue = client.lock("/l"), client.queue("/q")
+    cluster.run(queue.put("job"))
+    monkeypatch.setattr(os, "getpid", lambda: 7)  # as after a fork
+    cluster.run(lock.acquire())
+    cluster.run(queue.claim())
+    for name in ("/l", "/q"):
+        assert owners(shell, name)[-1]["value"] == own_name().decode()
+
+
+@pytest.mark.parametrize("recipe", ["lock", "queue"])
+def test_the_default_identity_gives_way_to_a_small_limit(recipe):
+    cluster = FakeCluster(1)
+    member, small = cluster.members[1], RestSettings(max_value_bytes=4)
+    member.site = make_site(member._database, cluster.reactor, small)
+    client = cluster.client()
+    if recipe == "lock":
+        assert cluster.run(client.lock("/l").acquire())
+    else:
+        cluster.run(client.queue("/q").put("job"))
+        assert cluster.run(client.queue("/q").claim()).value == b"job"
+    with pytest.raises(ClientError):
+        cluster.run(cluster.client(identity="too long").lock("/m").acquire())
 
 
 def test_a_claim_names_its_worker_until_it_ends(shell):
@@ -72,9 +134,12 @@ def test_the_value_of_an_ordinary_key_is_in_no_message(shell):
 def test_only_a_client_without_endpoints_reads_the_variable(kvdb_member, monkeypatch):
     monkeypatch.setenv("KVDB_ENDPOINTS", kvdb_member.url)
     monkeypatch.setenv("KVDB_IDENTITY", "me")
-    for endpoints, value in ((None, b"me"), (kvdb_member.url, b"")):
+    for endpoints, value in ((None, b"me"), (kvdb_member.url, own_name())):
         with sync.Client(endpoints) as client, client.lock("/l"):
             assert client.owner("/l").value == value
+    monkeypatch.setenv("KVDB_IDENTITY", "")
+    with sync.Client() as client, client.lock("/l"):
+        assert client.owner("/l").value == b""
 
 
 def test_a_final_slash_points_to_the_name_without_it(shell):
