@@ -128,7 +128,7 @@ class Files(SynchronousTestCase):
         page = (FILES / "index.html").read_text()
         for wrong in (r"\son\w+=", r"\sstyle=", "<style", r"<script(?![^>]*\ssrc=)"):
             self.assertIsNone(re.search(wrong, page), wrong)
-        own = [p for p in FILES.iterdir() if not p.name.startswith("uPlot")]
+        own = [p for p in FILES.iterdir() if not p.name.startswith(("uPlot", "jsdiff"))]
         for path in own:
             text = path.read_text().replace("http://www.w3.org/2000/svg", "")
             for wrong in ("innerHTML", "outerHTML", "insertAdjacentHTML", "eval("):

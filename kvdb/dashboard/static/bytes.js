@@ -69,13 +69,14 @@ export function unpercent(text) {
 /** Characters that are invisible or change the order of text, except for joiners. */
 const UNSEEN = /(?![\u200c\u200d])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
 
+/** For display: text with its invisible characters, except tabs, as \n or \u{N}. */
+export const visible = (text) => text.replace(UNSEEN, (c) =>
+  (c === "\t" ? c : c === "\n" ? "\\n" : `\\u{${c.codePointAt(0).toString(16)}}`));
+
 /** For display: bytes that are not text as \xNN, invisible characters as \u{N}. */
 export function readable(binary) {
   const text = toText(fromBinary(binary));
-  if (text !== null && isPlain(text)) {
-    return text.replace(/\n/g, "\\n").replace(/\t/g, "\\t")
-      .replace(UNSEEN, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
-  }
+  if (text !== null && isPlain(text)) return visible(text).replace(/\t/g, "\\t");
   return binary.replace(/[^\x20-\x7e]/g, (c) =>
     "\\x" + c.charCodeAt(0).toString(16).padStart(2, "0"));
 }

@@ -3,6 +3,7 @@
 import { askJSON, Problem } from "./api.js";
 import { field, percent } from "./bytes.js";
 import { capital } from "./dialogs.js";
+import { differenceOf } from "./difference.js";
 import { byId, make, say } from "./dom.js";
 import { count, preview, when } from "./format.js";
 import { readPath } from "./stale.js";
@@ -16,6 +17,7 @@ export class History {
   #next = null; // the revision before which there are more changes
   #loading = null;
   #owner;
+  #isOpen = new Map(); // revision -> whether the user has opened or closed what it changed
 
   /**
    * `owner.latest` is called with the newest change, and `owner.view` with a value and its
@@ -36,6 +38,7 @@ export class History {
   }
 
   #clear() {
+    this.#isOpen.clear();
     byId("detail-history").hidden = true;
     byId("history").replaceChildren();
     byId("history-more").hidden = true;
@@ -60,7 +63,7 @@ export class History {
       byId("history").replaceChildren();
       if (page.changes.length) this.#owner.latest(page.changes[0]);
     }
-    byId("history").append(...page.changes.map((change, at) => this.#row(change, before === null && at === 0)));
+    byId("history").append(...page.changes.map((change, at) => this.#row(change, page.changes[at + 1], before === null && at === 0)));
     this.#next = page.next;
     byId("detail-history").hidden = !byId("history").children.length && !page.why;
     byId("history-more").hidden = page.next === null;
@@ -73,7 +76,8 @@ export class History {
     return last.version === 1 ? `Created at revision ${count(last.revision)}.` : "Older changes are compacted.";
   }
 
-  #row(change, isCurrent) {
+  /** `earlier` is the change before this one, if that is loaded. */
+  #row(change, earlier, isCurrent) {
     const octets = change.deleted ? null : field(change, "value");
     const [text, kind] = octets === null ? [change.expired ? "expired" : "deleted", "binary"] : preview(octets);
     const date = change.time === null ? null : new Date(change.time * 1000);
@@ -83,6 +87,30 @@ export class History {
       date === null ? make("span", { class: "muted" }, "–") : make("time", { datetime: date.toISOString() }, when(date)),
       make("span", { class: "muted" }, count(change.revision)),
       make("span", { class: "mono value", "data-kind": kind || null }, text),
-      isCurrent && octets !== null ? make("span", { class: "tag" }, "current") : octets === null ? make("span", {}) : open);
+      isCurrent && octets !== null ? make("span", { class: "tag" }, "current") : octets === null ? make("span", {}) : open,
+      octets !== null && change.version > 1 ? this.#changes(change, octets, earlier, isCurrent) : null);
+  }
+
+  /** What `change` has changed, which is compared only once it is opened. */
+  #changes({ revision }, octets, earlier, isCurrent) {
+    const key = this.#key;
+    const summary = make("summary", { "aria-label": `What revision ${revision} changed` }, "What changed");
+    const place = make("div", {});
+    const box = make("details", { open: this.#isOpen.get(revision) ?? isCurrent }, summary, place);
+    summary.addEventListener("click", () => this.#isOpen.set(revision, !box.open));
+    box.addEventListener("toggle", async () => {
+      if (!box.open) return;
+      let shown;
+      try {
+        const path = readPath(`_/history?key=${percent(key)}&limit=1&before=${revision}`);
+        earlier ??= (await askJSON(path, isPage)).changes[0];
+        shown = earlier ? differenceOf(field(earlier, "value"), octets) : "The value before this one is compacted.";
+      } catch (error) {
+        if (!(error instanceof Problem)) throw error;
+        shown = `The value before this one cannot be read: ${error.message}.`;
+      }
+      place.replaceChildren(shown);
+    });
+    return box;
   }
 }

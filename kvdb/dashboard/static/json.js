@@ -1,6 +1,7 @@
 // Formats JSON for display.
 
 const MAX_CHARS = 256 << 10; // longer texts are shown as they are
+const MAX_DEPTH = 64; // so are deeper ones, whose indentation would outgrow them
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 
 /**
@@ -23,6 +24,7 @@ export function indented(text) {
       if (opened || before === ",") made += line();
       made += token === ":" ? ": " : token;
       if (token === "{" || token === "[") depth += 1;
+      if (depth > MAX_DEPTH) return null;
     }
     before = token;
   }

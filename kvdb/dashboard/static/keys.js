@@ -5,11 +5,13 @@ import { field, fromText, percent, readable, toBinary, unpercent } from "./bytes
 import { Detail } from "./detail.js";
 import { capital } from "./dialogs.js";
 import { byId, hideProblem, make, mark, offer, say, showProblem } from "./dom.js";
-import { bytes, clock, count, plural, preview } from "./format.js";
+import { bytes, clock, count, duration, plural, preview } from "./format.js";
 import { Leases } from "./leases.js";
 import { known, onRights, readableGrants, summary, whyNot } from "./rights.js";
+import { Search } from "./search.js";
 import { Sizes } from "./sizes.js";
 import { isStale, onStale, readPath } from "./stale.js";
+import { followTimeLeft } from "./time_left.js";
 import { Tree } from "./tree.js";
 
 const MAX_BACK = 1000; // previous pages that are remembered
@@ -21,6 +23,7 @@ const MAX_RETRY_MS = 15000;
 const RESUME_MS = 30000; // after a longer gap the pages are read again instead of the missed changes
 const MAX_CHAIN = 3; // prefixes that are opened together, as each is the only one in its level
 
+const MAX_ORDERED = 1000; // entries on a page that is ordered by creation, since the member lists only by name
 const MAX_WITH_VALUES = 4; // responses for one page that have values; further ones have keys only
 
 const isPage = (told) => Number.isInteger(told.revision) && Array.isArray(told.keys) && Array.isArray(told.prefixes);
@@ -42,6 +45,9 @@ export function address(prefix, key = null) {
 const recordOf = (told) => ({
   preview: preview(field(told, "value")),
   revision: told.mod_revision ?? told.revision,
+  created: told.create_revision,
+  isLeased: "mod_revision" in told ? Boolean(told.lease) : null, // a change does not say
+  left: told.seconds_left ?? null,
   gone: false,
 });
 
@@ -65,6 +71,8 @@ export class Keys {
   #retrying = 0; // the timer that loads a page again
   #said = -Infinity; // when a change was last shown
   #flash = new Set();
+  #search = new Search(address);
+  #wanted = null; // the text to search for once all keys are open
   #sizes = new Sizes({
     levels: () => (this.#inside && !document.hidden ? this.#tree.levels : []),
     measured: (level) => this.#tree.level(level.prefix) === level && this.#render(),
@@ -88,6 +96,12 @@ export class Keys {
     byId("page-next").addEventListener("click", () => this.#following(this.#tree.top));
     byId("page-back").addEventListener("click", () => this.#previous(this.#tree.top));
     byId("page-size").addEventListener("change", () => this.#begin());
+    byId("order").addEventListener("change", () => this.#reorder());
+    byId("search-all").addEventListener("click", () => {
+      this.#wanted = readable(this.#prefix);
+      this.#go("", null);
+    });
+    followTimeLeft(() => (this.#inside && !document.hidden && this.#byCreation && !this.#isMenu ? this.#tree.levels : []), () => this.#render());
     byId("keys").addEventListener("keydown", (event) => this.#step(event));
     document.addEventListener("visibilitychange", () => {
       // A stream uses one of the few connections that a browser opens to a server.
@@ -115,6 +129,15 @@ export class Keys {
     return this.#tree.root.isMenu;
   }
 
+  get #byCreation() {
+    return byId("order").value === "creation";
+  }
+
+  /** The most entries on a page of a level. */
+  get #limit() {
+    return this.#byCreation ? MAX_ORDERED : Number(byId("page-size").value);
+  }
+
   enter(query) {
     const asked = Object.fromEntries(query.split("&").filter(Boolean).map((part) => {
       const [name, value = ""] = part.split("=");
@@ -133,11 +156,13 @@ export class Keys {
       this.#begin(asked.key ?? null);
     }
     this.detail.open(asked.key ?? null);
+    this.#search.open(prefix);
   }
 
   leave() {
     if (!this.#inside) return;
     this.#inside = false;
+    this.#search.cancel();
     this.#unwatch();
     for (const level of this.#tree.levels) level.loading?.abort();
   }
@@ -169,17 +194,18 @@ export class Keys {
     if (tree !== this.#tree || !this.#inside) return;
     const grants = this.#prefix === "" ? readableGrants() : null;
     tree.root.isMenu = grants !== null && grants.length > 0;
-    if (this.#isMenu) this.#showMenu(grants, key);
+    if (this.#isMenu && grants.length === 1 && grants[0].kind === "prefix") {
+      location.replace(address(grants[0].low, key)); // which comes here again
+      return;
+    }
+    if (this.#wanted !== null) this.#search.start(this.#wanted);
+    this.#wanted = null;
+    if (this.#isMenu) this.#showMenu(grants);
     else await this.#load(tree.root, null, [], MAX_CHAIN);
   }
 
   /** The prefixes and keys that the user may read, as others cannot be listed. */
-  #showMenu(grants, key) {
-    const [first] = grants;
-    if (grants.length === 1 && first.kind === "prefix") {
-      location.replace(address(first.low, key));
-      return;
-    }
+  #showMenu(grants) {
     const { root } = this.#tree;
     for (const { kind, low } of grants) {
       if (kind === "prefix") root.prefixes.set(low, { count: null, more: false });
@@ -191,6 +217,15 @@ export class Keys {
     this.#showLive("wait", "Open a prefix");
     this.#render();
     this.#sizes.now();
+  }
+
+  /** Load the first page of each open level again, since the order decides its size. */
+  async #reorder() {
+    byId("page-size").disabled = this.#byCreation;
+    say(byId("revision-head"), this.#byCreation ? "Created" : "Revision");
+    for (const level of this.#isMenu ? [] : this.#tree.levels) {
+      if (this.#tree.level(level.prefix) === level) await this.#load(level, null, []);
+    }
   }
 
   #following(level) {
@@ -244,9 +279,9 @@ export class Keys {
       if (error.refused) this.#tree = new Tree(this.#prefix);
       this.#showLive("wait", "Not live");
     } else this.#tree.close(level.prefix);
-    this.#render();
     showProblem(byId("list-problem"), capital(error.message) + ".", error.hint,
       [["Try again", again]]);
+    this.#render();
     if (error.lasting) return;
     const tree = this.#tree;
     clearTimeout(this.#retrying);
@@ -258,7 +293,7 @@ export class Keys {
    * entry, all of the first one's revision unless that is compacted meanwhile.
    */
   async #ask(level, start, signal) {
-    const limit = Number(byId("page-size").value);
+    const limit = this.#limit;
     const page = { revision: null, records: new Map(), prefixes: new Map(), next: start };
     for (let asked = 0, left = limit; asked < limit && left > 0; asked += 1) {
       const query = [`prefix=${percent(level.prefix)}`, "delimiter=%2F", `limit=${left}`];
@@ -389,7 +424,7 @@ export class Keys {
     this.last = `${told.expired ? "Expired" : gone ? "Deleted" : "Written"}: ${readable(key)}, revision ${count(told.revision)}, ${clock(at)}`;
     const added = gone ? -1 : told.previous_revision === 0 ? 1 : 0;
     const record = gone ? null : recordOf(told);
-    const level = this.#tree.apply(key, record, added, told.revision, Number(byId("page-size").value));
+    const level = this.#tree.apply(key, record, added, told.revision, this.#limit);
     if (record !== null && level !== null) this.#flash.add(key);
     const left = gone ? level?.records.get(key) : undefined;
     if (left) {
@@ -429,7 +464,7 @@ export class Keys {
     const body = byId("keys");
     // A key can have the name of a prefix.
     const idOf = ({ level, entry }) => entry === null ? `more ${level.prefix}` : `${level.prefixes.has(entry) ? "in" : "at"} ${entry}`;
-    const shown = this.#tree.rows().map((row) => ({ ...row, id: idOf(row) }));
+    const shown = this.#tree.rows(this.#byCreation).map((row) => ({ ...row, id: idOf(row) }));
     const ids = new Set(shown.map((row) => row.id));
     for (const [id, row] of this.#rows) {
       if (ids.has(id)) continue;
@@ -484,10 +519,11 @@ export class Keys {
   #newKey(key) {
     const value = make("span", { class: "mono value" });
     const revision = make("span", {});
+    const left = make("span", { class: "tag left", title: "The time that the key's lease has left" });
     const made = this.#newRow(key, () => this.#go(this.#prefix, key),
-      make("td", { role: "cell", "data-label": "Value" }, value),
+      make("td", { role: "cell", "data-label": "Value" }, left, value),
       make("td", { role: "cell", "data-label": "Revision", class: "num" }, revision));
-    return { ...made, value, revision, key };
+    return { ...made, value, revision, left, key };
   }
 
   #newPrefix(prefix) {
@@ -515,7 +551,10 @@ export class Keys {
     const [text, kind] = record.gone ? [record.expired ? "expired" : "deleted", "binary"] : record.preview;
     say(row.value, text);
     mark(row.value, "data-kind", kind || null);
-    say(row.revision, record.revision === null ? "" : count(record.revision));
+    const revision = this.#byCreation ? record.created : record.revision;
+    say(row.revision, revision ? count(revision) : "");
+    const hasLease = this.#byCreation && record.isLeased && !record.gone;
+    say(row.left, !hasLease ? "" : record.left === null ? "lease" : `${duration(Math.max(record.left, 1))} left`);
     mark(row.row, "data-gone", record.gone ? "yes" : null);
   }
 
@@ -546,6 +585,11 @@ export class Keys {
       say(empty, top.start !== null ? "There are no keys on this page any more."
         : this.#prefix === "" ? "There are no keys yet." : `No key begins with ${readable(this.#prefix)}`);
     }
+    // A user with a narrow role is refused a prefix that another would find empty.
+    const isMissing = root.loaded ? !top.size && top.start === null : !byId("list-problem").hidden;
+    byId("search-all").hidden = !isMissing || this.#prefix === "";
+    const isCut = this.#byCreation && this.#tree.levels.some((level) => level.start !== null || level.next !== null);
+    say(byId("order-note"), isCut ? `A folder has more than ${count(MAX_ORDERED)} entries, so each of its pages is ordered by itself: the oldest key may be on another.` : "");
     byId("pages").hidden = top.start === null && top.next === null;
     byId("page-first").disabled = top.start === null;
     byId("page-back").disabled = !top.back.length;

@@ -38,6 +38,17 @@ export const mayWrite = (key) => me === null || me.write.some((grant) => covers(
 /** The prefixes and keys that can be read; null if that is everything, or unknown. */
 export const readableGrants = () => (me === null || me.read.some(isAll) ? null : me.read);
 
+/**
+ * The `prefixes` through which the user can list keys below `prefix`, none within another; `isPart` is
+ * whether they leave some out.  Without any, that is `prefix` itself, whose refusal gives the reason.
+ */
+export function listablePrefixes(prefix) {
+  const granted = [...new Set((readableGrants() ?? []).filter(({ kind }) => kind === "prefix").map(({ low }) => low))];
+  const below = granted.filter((low) => low.startsWith(prefix) && !granted.some((other) => other !== low && low.startsWith(other)));
+  const isPart = below.length > 0 && !below.includes(prefix);
+  return { prefixes: isPart ? below.sort() : [prefix], isPart };
+}
+
 /** Why the user may not do something; null if it may.  `right` is admin, metrics or write. */
 export function whyNot(right) {
   if (me === null || (right === "write" ? me.write.length : me[right])) return right === "write" ? whyReadOnly() : null;

@@ -41,6 +41,12 @@ export class Level {
     return [...this.records.keys(), ...this.prefixes.keys()].sort(compare);
   }
 
+  /** The keys, the oldest first, and then the prefixes. */
+  get entriesByCreation() {
+    const created = (entry) => this.records.get(entry)?.created ?? Number.MAX_SAFE_INTEGER;
+    return this.entries.sort((a, b) => created(a) - created(b));
+  }
+
   has(entry) {
     return (this.start === null || entry >= this.start) && (this.next === null || entry < this.next);
   }
@@ -142,11 +148,11 @@ export class Tree {
   }
 
   /** The rows in order: { level, depth }, and an `entry` or, after the last one, none. */
-  rows() {
+  rows(byCreation = false) {
     const { top } = this;
     const rows = [];
     const add = (level, depth) => {
-      for (const entry of level.entries) {
+      for (const entry of byCreation ? level.entriesByCreation : level.entries) {
         rows.push({ level, depth, entry });
         const inner = level.prefixes.has(entry) ? this.level(entry) : null;
         if (inner?.loaded) add(inner, depth + 1);

@@ -1,0 +1,60 @@
+// Shows the lines in which two values differ.
+//
+// Rules: JSON is compared as it is indented for reading.  A sign, and not only a colour, tells
+// additions from removals.  What is too large or not text is described by its size.
+
+import { toText, visible } from "./bytes.js";
+import { make } from "./dom.js";
+import { count, plural } from "./format.js";
+import { indented } from "./json.js";
+import "./jsdiff.min.js"; // defines `Diff`
+
+const MAX_BYTES = 256 << 10; // of a value that is compared
+const MAX_MS = 200; // for one comparison, during which the page does not respond
+const MAX_LINES = 500; // that are shown
+const CONTEXT = 2; // unchanged lines around a change
+
+const note = (text) => make("p", { class: "muted small" }, text);
+
+const line = (tag, sign, text) => make(tag, {}, make("span", { class: "sign" }, sign), make("span", {}, visible(text)));
+
+/** The [tag, sign, text] of each line to show, for the parts that jsdiff has found. */
+function* linesOf(parts) {
+  for (const [at, { added, removed, value }] of parts.entries()) {
+    if (added || removed) {
+      for (const text of value) yield added ? ["ins", "+", text] : ["del", "−", text];
+      continue;
+    }
+    const [first, last] = [at === 0 ? 0 : CONTEXT, at === parts.length - 1 ? 0 : CONTEXT];
+    const hidden = value.length - first - last;
+    const same = (texts) => texts.map((text) => ["div", "", text]);
+    if (hidden <= 1) yield* same(value);
+    else yield* [...same(value.slice(0, first)), ["i", "", plural(hidden, "unchanged line")], ...same(value.slice(first + hidden))];
+  }
+}
+
+/** An element that shows what changes from the bytes `before` to the bytes `after`. */
+export function differenceOf(before, after) {
+  return make("div", { class: "difference" }, ...describe(before, after));
+}
+
+function describe(before, after) {
+  if (before.length === after.length && before.every((octet, at) => octet === after[at])) return [note("The values are the same.")];
+  const sizes = (why) => [note(`${why}: ${count(before.length)} bytes before, and ${count(after.length)} after.`)];
+  if (Math.max(before.length, after.length) > MAX_BYTES) return sizes("The values differ, and are too large to compare by lines");
+  const texts = [before, after].map(toText);
+  if (texts.includes(null)) return sizes("The values differ, and are not both text");
+  const json = texts.map(indented);
+  if (json[0] !== null && json[0] === json[1]) return [note("Only white space differs.")];
+  const [old, now] = texts.map((text, at) => (json[at] ?? text).split("\n"));
+  const parts = globalThis.Diff.diffArrays(old, now, { timeout: MAX_MS });
+  if (!parts) return sizes("The values differ in too many lines to show");
+  const lines = [...linesOf(parts)];
+  const [bare, other] = texts.map((text) => text.replace(/\s+/g, ""));
+  return [
+    bare === other ? note("Only white space differs.") : null,
+    make("div", { class: "mono command lines", tabindex: 0, role: "region", "aria-label": "Lines that differ" },
+      ...lines.slice(0, MAX_LINES).map((one) => line(...one))),
+    lines.length > MAX_LINES ? note(`These are the first ${count(MAX_LINES)} of ${count(lines.length)} lines.`) : null,
+  ];
+}
