@@ -11,7 +11,7 @@ Rules:
 * `kvdb.node.health.health_monitor` alone decides which conditions hold.  Everything
   else asks `Health` for an ability, and does not look at the disk, the engine or the
   Raft core.
-* Every condition has a row in `EFFECTS`.  The table in docs/reference/guarantees.md is
+* Every condition has a row in `EFFECTS`.  The table in docs/reference/messages.md is
   generated from it, and tests/node/health/test_health.py checks every consumer.
 """
 

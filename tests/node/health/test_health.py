@@ -32,7 +32,7 @@ MIB = 1 << 20
 
 def table_of_the_manual():
     """The rows of the table of conditions by name, each with its cells by heading."""
-    page = (ROOT / "docs/reference/guarantees.md").read_text()
+    page = (ROOT / "docs/reference/messages.md").read_text()
     table = re.search(r"^\| condition \| ready \|.*?\n\n", page + "\n", re.M | re.S)[0]
     heads, _, *rows = [
         [cell.strip(" `") for cell in line.strip("|").split("|")]
@@ -54,7 +54,7 @@ def served_or_refused(statuses):
 
 def test_every_condition_has_effects_a_row_in_the_manual_and_a_cause():
     assert set(EFFECTS) == set(CAUSES) == set(Condition)
-    page = (ROOT / "docs/reference/guarantees.md").read_text()
+    page = (ROOT / "docs/reference/messages.md").read_text()
     meanings = re.findall(r"(?m)^\| `([a-z-]+)` \| [A-Z]", page)
     assert meanings == [one.value for one in Condition]
 
