@@ -45,7 +45,7 @@ async def list_leases(session: Session, without_keys: bool) -> None:
     List the leases, and say which have no keys.
 
     On a terminal, the column KEYS says whether a lease has keys; with --json, the field
-    has_keys does.  Members of release 0.4.0 and earlier do not report this.
+    has_keys does.
     """
     found = [one async for one in session.client.leases()]
     is_known = all(one.has_keys is not None for one in found)

@@ -256,8 +256,8 @@ _KEYS: Final[dict[Row, Operation]] = {
         description="A missing key counts as 0, and an existing one keeps its lease."
         "  The request needs the permissions to read and to write the key.  It gets"
         " `422`, and changes nothing, if the value is not a decimal integer or the sum"
-        " would exceed plus or minus (2^63 - 1).  It gets `409` until all members run"
-        " release 0.7.0 or a later one.",
+        " would exceed plus or minus (2^63 - 1).  It gets `409` while some member"
+        " runs a release without this route.",
     ),
     ("GET", "/_/kv"): Operation(
         "listKeys",
@@ -456,10 +456,7 @@ _CLUSTER: Final[dict[Row, Operation]] = {
         (
             _query(
                 "learner",
-                boolean(
-                    "The default for the body's `learner`.  Members of 0.4.0 and"
-                    " earlier refuse this parameter, but ignore that field."
-                ),
+                boolean("The default for the body's `learner`."),
             ),
             _IDEMPOTENCY_KEY,
         ),
