@@ -1,5 +1,5 @@
 """
-The tables of docs/reference/limits.md.
+The tables of limits in docs/reference/: in limits.md, and beside commands and calls.
 
 The sentences are in limits.toml beside this module, whose head describes the format.
 Every figure in them comes from a constant.
@@ -95,7 +95,7 @@ def _as_code(names: Iterable[str]) -> str:
 
 
 def limits(section: str) -> str:
-    """Return a table of the page of limits, with the names that the metric has."""
+    """Return a table of limits, with the names that the metric has."""
     rows = sections()[section]
     width = 4 if any(row.names for row in rows) else 3
     return _table(
