@@ -10,6 +10,7 @@ and the claims of jobs are built.  Begin with `key`.
     renewal_line   finds them a connection, however long new ones wait
     guard          notices when a key is taken away
     following      waits for a change of keys, also if the watch's member hangs
+    identity       names the process in its locks and claims
     withdrawals    undoes the creations whose outcome is unknown
     tasks          the background work of all these, and of the recipes
 """

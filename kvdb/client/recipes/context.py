@@ -15,7 +15,7 @@ from kvdb.client.errors import (
     Forbidden,
     Unauthorized,
 )
-from kvdb.client.identity import Identity
+from kvdb.client.leased.identity import Identity
 from kvdb.client.leased.tasks import Flag, Tasks
 from kvdb.client.leases import KeptLease
 from kvdb.client.logs import logger
