@@ -159,6 +159,35 @@ def test_differences_that_are_told_in_words(node, root, page, before, after, sai
     see(page.locator("#history li").first, said)
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "lines"),
+    [
+        (
+            '{\n    "a": 1,\n    "b": 2\n}',
+            '{\n    "a": 1\n    "b": 2\n}',
+            ["1,$", "1$"],
+        ),
+        ('{"a":"b c"}', '{"a":"bc"}', ['"b c"', '"bc"']),
+        (
+            "\u0633" * 60_000 + "old" + "\u0644" * 60_000,
+            "\u0633" * 60_000 + "new" + "\u0644" * 60_000,
+            [
+                rf"\[59,900 characters\].{{100}}{word}.{{297}}\["
+                for word in ("old", "new")
+            ],
+        ),
+    ],
+    ids=["broken json", "space in a string", "long line"],
+)
+def test_only_the_edit_is_shown(node, root, page, before, after, lines):
+    root.put("/app/edit/k", before)
+    root.put("/app/edit/k", after)
+    sign_in(page, node, "bob", view_of("/app/edit/") + "&key=%2Fapp%2Fedit%2Fk")
+    row = page.locator("#history li").first
+    expect(row.locator("del, ins")).to_have_text([re.compile(one) for one in lines])
+    expect(row).not_to_contain_text("Only white space")
+
+
 def test_a_locks_line_is_ordered_beyond_the_size_of_a_page(node, root, page):
     lease = root.create_lease(600)
     for number in range(60, 0, -1):
