@@ -9,8 +9,7 @@ from kvdb.etcd.calls import Caller, Pending
 from kvdb.etcd.errors import Code
 from kvdb.etcd.messages import PutRequest, RangeRequest
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
-from tests.etcd.guarded_member import Member, basic
-from tests.etcd.services.test_auth import Lagging
+from tests.etcd.guarded_member import Lagging, Member, basic
 from tests.support.access_files import access, cheap
 from tests.support.accounts import enable_accounts
 

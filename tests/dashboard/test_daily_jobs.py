@@ -8,7 +8,7 @@ import pytest
 
 from kvdb.client import sync, txn
 from tests.dashboard.elements import expect, notification, open_key, see
-from tests.dashboard.test_rights import ROLES, sign_in
+from tests.dashboard.users import ROLES, sign_in
 from tests.support.processes import PATIENCE, local_cluster
 from tests.support.steady import LONG_REQUESTS
 

@@ -9,30 +9,10 @@ from typing import Any
 import pytest
 
 from tests.dashboard.elements import expect, notification, see
-from tests.support.access_files import cheap
+from tests.dashboard.users import ROLES, sign_in
 from tests.support.processes import Process, ask, local_cluster
 from tests.support.steady import LONG_REQUESTS
 
-ROLES = f"""
-[roles.root]
-read = ["/"]
-write = ["/"]
-admin = true
-[roles.reader]
-read = ["/app/", "/shared/"]
-[roles.writer]
-read = ["/app/"]
-write = ["/app/"]
-[users.root]
-secret = "{cheap(b"root")}"
-roles = ["root"]
-[users.ann]
-secret = "{cheap(b"ann")}"
-roles = ["reader"]
-[users.bob]
-secret = "{cheap(b"bob")}"
-roles = ["writer"]
-"""
 ROOT = {"Authorization": "Bearer root.root"}
 
 
@@ -48,14 +28,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
         for key in ("app/a", "app/b", "shared/c", "secret/d"):
             assert ask("PUT", f"{one.url}/{key}", b"v", ROOT).status == 204
         yield one
-
-
-def sign_in(page: Any, node: Process, user: str, view: str = "#/keys") -> None:
-    page.goto(node.url + "/_/ui/" + view)
-    page.get_by_label("User", exact=True).fill(user)
-    page.get_by_label("Password", exact=True).fill(user)
-    page.locator("#login").get_by_role("button", name="Sign in").click()
-    expect(page.get_by_role("button", name=f"Signed in as {user}")).to_be_visible()
 
 
 def test_a_reader_of_some_prefixes(node: Process, page: Any) -> None:

@@ -6,11 +6,14 @@ import base64
 import os
 from typing import Any
 
+from twisted.internet.defer import Deferred
+
 from kvdb.access.guard import Guard
 from kvdb.common.lanes import Turns
 from kvdb.etcd.calls import Caller, call_unary
 from kvdb.etcd.messages import METHODS, AuthenticateRequest
 from kvdb.etcd.server import make_services
+from kvdb.store.access.account_change import ChangeAccounts
 from tests.support.access_files import Beside
 from tests.support.local_database import Server
 
@@ -79,3 +82,20 @@ def filled(kind: Any, depth: int = 3) -> Any:
         else:
             setattr(message, field.name, value)
     return message
+
+
+class Lagging:
+    """A member whose read barrier brings the changes that it lacks."""
+
+    def __init__(self, member: Member) -> None:
+        self.member = member
+        self.database = member.database
+        self.missing: list[ChangeAccounts] = []
+        self.barrier = self.database.read_barrier
+        self.database.read_barrier = self.catch_up  # type: ignore[method-assign]
+
+    def catch_up(self) -> Deferred[None]:
+        missing, self.missing = self.missing, []
+        for command in missing:
+            self.database.write(command)
+        return self.barrier()

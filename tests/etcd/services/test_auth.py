@@ -7,7 +7,6 @@ import json
 from pathlib import Path
 
 import pytest
-from twisted.internet.defer import Deferred
 
 from kvdb.common.key_range import one_key, with_prefix
 from kvdb.database import Unavailable
@@ -33,7 +32,7 @@ from kvdb.etcd.messages import (
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts, KeyRight
 from kvdb.store.commands import GrantLease, Put
 from tests.etcd.calling import Stream
-from tests.etcd.guarded_member import Member, basic, filled
+from tests.etcd.guarded_member import Lagging, Member, basic, filled
 from tests.support.access_files import access
 from tests.support.accounts import Grants, account_changes, enable_accounts
 
@@ -231,23 +230,6 @@ def test_keys_are_protected_from_http_clients(member: Member) -> None:
         body = b"" if method in ("PUT", "POST") else None
         reply = ask(method, target, body, **more)
         assert reply.status == status, (method, target, user, reply)
-
-
-class Lagging:
-    """A member whose read barrier brings the changes that it lacks."""
-
-    def __init__(self, member: Member) -> None:
-        self.member = member
-        self.database = member.database
-        self.missing: list[ChangeAccounts] = []
-        self.barrier = self.database.read_barrier
-        self.database.read_barrier = self.catch_up  # type: ignore[method-assign]
-
-    def catch_up(self) -> Deferred[None]:
-        missing, self.missing = self.missing, []
-        for command in missing:
-            self.database.write(command)
-        return self.barrier()
 
 
 def revoke(role: bytes) -> ChangeAccounts:

@@ -1,0 +1,36 @@
+"""An access file with a root, a reader and a writer, who sign in to the dashboard."""
+
+from typing import Any
+
+from tests.dashboard.elements import expect
+from tests.support.access_files import cheap
+from tests.support.processes import Process
+
+ROLES = f"""
+[roles.root]
+read = ["/"]
+write = ["/"]
+admin = true
+[roles.reader]
+read = ["/app/", "/shared/"]
+[roles.writer]
+read = ["/app/"]
+write = ["/app/"]
+[users.root]
+secret = "{cheap(b"root")}"
+roles = ["root"]
+[users.ann]
+secret = "{cheap(b"ann")}"
+roles = ["reader"]
+[users.bob]
+secret = "{cheap(b"bob")}"
+roles = ["writer"]
+"""
+
+
+def sign_in(page: Any, node: Process, user: str, view: str = "#/keys") -> None:
+    page.goto(node.url + "/_/ui/" + view)
+    page.get_by_label("User", exact=True).fill(user)
+    page.get_by_label("Password", exact=True).fill(user)
+    page.locator("#login").get_by_role("button", name="Sign in").click()
+    expect(page.get_by_role("button", name=f"Signed in as {user}")).to_be_visible()
