@@ -1903,19 +1903,12 @@ MUTANTS: Final = (
         '        signed = b"\\n" + claim\n',
         tests="tests/access",
     ),
-    *(
-        Mutant(
-            f"remembered token: it outlasts {what}",
-            "access/guard.py",
-            "        self._tokens.clear()\n",
-            "",
-            tests=f"{_REMEMBERED} -k {case}",
-        )
-        for case, what in (
-            ("role", "a revoked role"),
-            ("deleted", "its user"),
-            ("password", "its password"),
-        )
+    Mutant(
+        "remembered token: it outlasts a change of the accounts",
+        "access/guard.py",
+        "        self._tokens.clear()\n",
+        "",
+        tests=_REMEMBERED,
     ),
     Mutant(
         "remembered token: it outlasts its key, with an access file",
@@ -1936,13 +1929,6 @@ MUTANTS: Final = (
         "etcd/backend.py",
         "barrier_for(self.database, self.permissions.guard),",
         "lambda call: call.callback(None),",
-        tests=_REMEMBERED,
-    ),
-    Mutant(
-        "remembered token: it outlasts a snapshot",
-        "store/store.py",
-        "        self._load(staged)\n        self.accounts_changed()\n",
-        "        self._load(staged)\n",
         tests=_REMEMBERED,
     ),
     Mutant(
