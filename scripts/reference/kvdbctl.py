@@ -88,9 +88,14 @@ def exit_statuses() -> str:
     return "\n" + "\n".join(rows) + "\n\n"
 
 
+def _context(command: click.Command) -> click.Context:
+    # Click caches a command's help option with the names that its first context has.
+    return click.Context(command, **tree.context_settings)
+
+
 def _leaves(group: click.Group, name: str) -> Iterator[tuple[str, click.Command]]:
     """Yield the command `name`, or all commands of that group, with their words."""
-    _, command, _ = group.resolve_command(click.Context(group), [name])
+    _, command, _ = group.resolve_command(_context(group), [name])
     assert command is not None, name
     if isinstance(command, click.Group):
         for inner in command.commands:
@@ -101,7 +106,7 @@ def _leaves(group: click.Group, name: str) -> Iterator[tuple[str, click.Command]
 
 
 def _command(words: str, command: click.Command) -> str:
-    _, *arguments = command.collect_usage_pieces(click.Context(command))
+    _, *arguments = command.collect_usage_pieces(_context(command))
     paragraphs = inspect.cleandoc(command.help or "").split("\n\n")
     if arguments:
         usage = " ".join(filter(None, ["kvdbctl", words, *arguments]))
