@@ -9,7 +9,9 @@ from random import Random
 import pytest
 
 from kvdb.client import TLS, NotTrusted, Unavailable
+from kvdb.client.network.exchange import NoResponse
 from kvdb.client.network.hosts.address_order import AddressOrder
+from kvdb.client.network.hosts.address_round import AddressRound
 from tests.client.network.transports import connect, over_all_transports
 from tests.client.network.web_server import Handler, Server
 from tests.support.certificates import Authority
@@ -20,6 +22,8 @@ HOSTS = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
 class Name:
     """Servers at one port of the `HOSTS`, which every name resolves to."""
 
+    hosts = HOSTS
+
     def __init__(self, stack, directory):
         self.own = Authority(directory / "own")
         self.other = Authority(directory / "other")
@@ -27,12 +31,20 @@ class Name:
         self.port = 0
         self._stack = stack
 
+    def resolve(self, _, port, *__, **___):
+        return [
+            (socket.AF_INET6, socket.SOCK_STREAM, 0, "", (host, port, 0, 0))
+            if ":" in host
+            else (socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port))
+            for host in self.hosts
+        ]
+
     def serve(self, host, authority, trusted=None):
         """Serve with a certificate of `authority`, and return the puts."""
         server = self._stack.enter_context(Server((host, self.port), Handler))
         server.values, server.closed = {}, threading.Semaphore(0)
         self.port = server.server_port
-        pair = authority.issue("db.test", "localhost")
+        pair = authority.issue("db.test")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(pair.cert, pair.key)
         if trusted is not None:
@@ -45,20 +57,18 @@ class Name:
         self._stack.callback(server.shutdown)
         return server.values
 
-    def put(self, kind, host="db.test", **options):
-        url = f"https://{host}:{self.port}"
+    def put(self, kind, **options):
+        url = f"https://db.test:{self.port}"
         with connect(kind, url, tls=self.tls, **{"spread": False, **options}) as client:
             client.put("/k", "")
 
 
 @pytest.fixture
 def name(tmp_path, monkeypatch):
-    def addresses(_, port, *__, **___):
-        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (h, port)) for h in HOSTS]
-
-    monkeypatch.setattr(socket, "getaddrinfo", addresses)
     with ExitStack() as stack:
-        yield Name(stack, tmp_path)
+        name = Name(stack, tmp_path)
+        monkeypatch.setattr(socket, "getaddrinfo", name.resolve)
+        yield name
 
 
 @over_all_transports
@@ -97,10 +107,24 @@ def test_a_stranger_beside_members_that_are_down_is_an_outage(kind, name):
 
 
 @over_all_transports
-def test_one_verdict_counts_for_localhost(kind, name):
-    name.serve(HOSTS[1], name.other)
+@pytest.mark.parametrize("hosts", [["::1", HOSTS[0]], [HOSTS[0], "::1"]])
+def test_a_family_at_which_nothing_listens_does_not_count(kind, name, hosts):
+    name.hosts = hosts
+    name.serve(HOSTS[0], name.other)
     with pytest.raises(NotTrusted):
-        name.put(kind, "localhost")
+        name.put(kind)
+
+
+def test_a_family_that_has_served_counts_while_it_is_down():
+    order = AddressOrder()
+    order.connected("10.0.0.1")
+    addresses = AddressRound(order)
+    addresses.connected(addresses.arrange(["::1", "10.0.0.1"])[0])
+    addresses.go_on_after(NoResponse("not signed", False, hopeless=True), 0)
+    assert addresses.arrange(["::1", "10.0.0.1"]) == ["10.0.0.1"]
+    with pytest.raises(NoResponse, match=r"not signed.*refused") as raised:
+        addresses.go_on_after(NoResponse("refused", False), 0)
+    assert not raised.value.hopeless
 
 
 @pytest.mark.slow

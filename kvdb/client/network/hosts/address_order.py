@@ -29,6 +29,7 @@ class AddressOrder:
         self._entropy = entropy
         self._ranks: dict[str, bytes] = {}
         self._failed: dict[str, float] = {}  # with the time of the failure
+        self._reached: set[bool] = set()  # for each family, whether it is IPv6
         self._current: str | None = None
         self._left_at = 0.0
 
@@ -54,6 +55,11 @@ class AddressOrder:
     def connected(self, address: str) -> None:
         """Record the address to which the newest connection goes."""
         self._current = address
+        self._reached.add(":" in address)
+
+    def has_reached_family(self, address: str) -> bool:
+        """Whether any address of the same family has ever accepted a connection."""
+        return (":" in address) in self._reached
 
     def failed(self, begun: float, now: float) -> None:
         """Record the failure, at the time `now`, of a request that began at `begun`."""

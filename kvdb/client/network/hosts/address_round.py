@@ -3,7 +3,9 @@ The search for one connection among the addresses of a host name.
 
 Rule: one address's verdict is not the name's.  A forgotten record may lead to a server
 with another certificate, so a failed handshake is followed by the next address, and the
-name is untrusted only if all of its addresses are.
+name is untrusted only if all of its addresses are.  But members often listen at only
+one family (IPv4 or IPv6) of a name, so a family in which no server was ever reached
+does not count.
 """
 
 from __future__ import annotations
@@ -16,13 +18,12 @@ from kvdb.client.network.hosts.address_order import AddressOrder
 
 class AddressRound:
     """
-    Hands out the addresses of `host` whose handshakes have not failed yet.  Its user
+    Hands out the addresses of a host whose handshakes have not failed yet.  Its user
     connects, and after each failure calls `go_on_after` and connects again.
     """
 
-    def __init__(self, order: AddressOrder, host: str) -> None:
+    def __init__(self, order: AddressOrder) -> None:
         self._order = order
-        self._host = host
         self._errors: dict[str, NoResponse] = {}
         self._untried: list[str] = []
         self._connected: str | None = None
@@ -53,8 +54,9 @@ class AddressRound:
         errors = list(self._errors.values())
         if not errors:
             raise error
-        # The two addresses of `localhost` are one machine, whose member has only one.
-        has_all_verdicts = address is not None or self._host == "localhost"
+        has_all_verdicts = address is not None or not any(
+            map(self._order.has_reached_family, self._untried)
+        )
         if has_all_verdicts and (len(errors) == 1 or all(e.hopeless for e in errors)):
             raise errors[0]
         told = [f"at {one}, {why}" for one, why in self._errors.items()]
