@@ -1,22 +1,27 @@
 """
-A cluster with TLS goes from a release with the same formats to this one and back, under
-a fleet whose clients are of both releases.  FLEET sets the number of clients of each.
+A cluster with TLS and accounts goes from a release with the same formats to this one
+and back, under a fleet whose clients are of both releases, and have a narrow role.
+FLEET sets the number of clients of each release.
 """
 
 import os
 import shutil
 import subprocess
 import sys
+from base64 import b64encode
 from contextlib import ExitStack
 
 import pytest
+from attrs import astuple
 
 from kvdb.client.sync import Client
+from kvdb.common.key_range import with_prefix
 from tests.end_to_end.mixed_cluster import (
     Code,
     check_agreement,
     data_of,
     lead,
+    post,
     restart,
     secure,
 )
@@ -37,6 +42,7 @@ from contextlib import AsyncExitStack
 from kvdb.client import TLS, aio
 
 urls, ca, patience, size, name = sys.argv[1:]
+options = {"tls": TLS.from_files(ca), "timeout": float(patience)}
 
 async def follow(client, settings, step):
     while step not in settings:
@@ -47,7 +53,7 @@ async def main():
     async with AsyncExitStack() as stack:
         fleet = []
         for number in range(int(size)):
-            client = aio.Client(urls, tls=TLS.from_files(ca), timeout=float(patience))
+            client = aio.Client(urls, user="app", password="app", **options)
             await stack.enter_async_context(client)
             await client.registration(f"/leased/{name}-{number}", "up").start()
             leading = client.lead("/leased/leader", lambda term: term.wait())
@@ -65,7 +71,26 @@ def earlier(commit, tmp_path_factory):
     return Code(code_of(commit, tmp_path_factory.mktemp(commit)), [])
 
 
-@pytest.mark.parametrize("commit", ["2baf464", "ab279a3"])
+def enable_accounts(node):
+    """Add `root`, and `app` with only the fleet's rights; return a token of app."""
+
+    def auth(call, **body):
+        return post(node, f"/v3/auth/{call}", body)
+
+    for name in ("root", "app"):
+        auth("role/add", name=name)
+        auth("user/add", name=name, password=name)
+        auth("user/grant", user=name, role=name)
+    rights = {b"/leased/": "READWRITE", b"/followed": "READWRITE", b"/config/": "READ"}
+    for prefix, right in rights.items():
+        start, end = (b64encode(one).decode() for one in astuple(with_prefix(prefix)))
+        grant = {"permType": right, "key": start, "range_end": end}
+        auth("role/grant", name="app", perm=grant)
+    auth("enable")
+    return auth("authenticate", name="app", password="app")["token"]
+
+
+@pytest.mark.parametrize("commit", ["2baf464", "961cdab"])
 def test_a_fleet_keeps_its_leases_there_and_back(tmp_path, earlier):
     cluster, fleets, steps = LocalCluster(tmp_path), [], []
     cluster.prepare(3, "https")
@@ -93,6 +118,10 @@ def test_a_fleet_keeps_its_leases_there_and_back(tmp_path, earlier):
         total = b"%d" % (2 * SIZE * len(steps))
         until(lambda: nodes[0].get("followed") == total, "each client adds once")
 
+    def read_with_token(node):
+        body = b'{"key": "%s"}' % b64encode(b"/followed")
+        return node.ask("POST", "/v3/kv/range", body, {"Authorization": token})
+
     def leased():
         return {one.key: one.revision for one in client.list("/leased/")}
 
@@ -106,7 +135,11 @@ def test_a_fleet_keeps_its_leases_there_and_back(tmp_path, earlier):
             earlier.start(node)
         for node in nodes:
             node.wait_ready()
-        client = stack.enter_context(Client(urls, timeout=PATIENCE, tls=tls))
+        token = enable_accounts(nodes[0])
+        for node in nodes:
+            node.login = {"Authorization": "Bearer root.root"}
+        client = Client(urls, timeout=PATIENCE, tls=tls, token="root.root")
+        stack.enter_context(client)
         start_fleet("earlier", earlier.tree)
         start_fleet("current", ROOT)
         until(lambda: len(leased()) == 4 * SIZE, "all are registered, and candidates")
@@ -116,6 +149,7 @@ def test_a_fleet_keeps_its_leases_there_and_back(tmp_path, earlier):
                 lead(node)  # so that each restart also changes the leader
                 restart(node, code)
                 change_a_setting()
+                assert read_with_token(node).status == 200
             outlast_unrenewed_leases()
             assert leased() == before
             check_agreement(cluster)

@@ -88,6 +88,7 @@ class Process:
 
     @ivar tree: the directory of its code, if not the code under test.
     @ivar tls: how to connect to its port for clients, if that has TLS.
+    @ivar login: the headers with which `ask` authenticates, if it has accounts.
     """
 
     number: int
@@ -98,6 +99,7 @@ class Process:
     process: subprocess.Popen[bytes] | Fork | None = None
     tree: Path | None = None
     tls: ssl.SSLContext | None = None
+    login: dict[str, str] = field(factory=dict)
 
     @property
     def url(self) -> str:
@@ -130,9 +132,17 @@ class Process:
                 )
         end_with_tests(self.process.pid)
 
-    def ask(self, method: str, target: str, *more: Any, **named: Any) -> Answer:
-        """Send it a request, with the further arguments of `ask`."""
-        return ask(method, self.url + target, *more, **named, tls=self.tls)
+    def ask(
+        self,
+        method: str,
+        target: str,
+        body: bytes | None = None,
+        headers: dict[str, str] | None = None,
+        timeout: float = PATIENCE,
+    ) -> Answer:
+        """Send it a request."""
+        headers = self.login | (headers or {})
+        return ask(method, self.url + target, body, headers, timeout, self.tls)
 
     def ready(self) -> bool:
         """Whether it is ready."""
