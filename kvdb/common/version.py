@@ -1,3 +1,3 @@
 """The version of this release of kvdb, which programs read as `kvdb.__version__`."""
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
