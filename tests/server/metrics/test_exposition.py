@@ -6,11 +6,14 @@ import re
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from kvdb.database import NodeStatus
+from kvdb.node.writes.write_window import COMMAND_WORK, WriteWindow
 from kvdb.rest.routes import label_of
 from kvdb.server.metrics.table import METRICS
 from kvdb.store.commands import Delete, Put
@@ -134,6 +137,24 @@ async def test_nodes_of_one_process_have_separate_counters(nodes: Nodes) -> None
         status = nodes.running[number].status
         await nodes.until(partial(gone, status, 3))
         assert peers(await scraped(number), name) == {f"{name}{{peer={other}}}"}
+
+
+@with_nodes(1)
+async def test_a_write_fills_the_window_until_it_is_applied(nodes: Nodes) -> None:
+    name = "kvdb_server_write_window_used_bytes"
+    [row] = [row for row in METRICS if row.name == name]
+    node = nodes.running[1].node_service.node
+    note_done, seen = WriteWindow.note_done, []
+
+    def read_first(window, mark):
+        seen.append(row.read(SimpleNamespace(node=node)))
+        note_done(window, mark)
+
+    with patch.object(WriteWindow, "note_done", read_first):
+        assert (await nodes.ask("PUT", 1, "/k", b"v" * 50_000))[0] == 204
+    assert 0 < max(seen) - 50_000 - COMMAND_WORK < 100
+    found = samples((await nodes.ask("GET", 1, "/metrics"))[1])
+    assert found[name + "{}"] == 0 < found["kvdb_server_write_window_bytes{}"]
 
 
 def gone(status: Callable[[], NodeStatus], member: int) -> bool:
