@@ -100,11 +100,10 @@ def test_results_and_differences_stay_text(node, root, page):
     sign_in(page, node, "bob", view_of("/app/text/"))
     search(page, "<IMG src=x onerror=alert(", in_values=True)
     found = page.locator("#search-found li")
-    expect(found).to_have_text([rf"/app/text/{MARKUP}\u{{202e}}\u{{1b}}{MARKUP}"])
-    found.get_by_role("link").click()
+    text = rf"/app/text/{MARKUP}\u{{202e}}\u{{1b}}{MARKUP}"
+    expect(found).to_have_text([text, rf"/app/text/binary\xff{MARKUP}"])
+    found.first.get_by_role("link").click()
     expect(page.locator("#history ins")).to_have_text(rf"+\u{{1b}}{MARKUP}")
-    search(page, MARKUP, in_values=True)
-    see(found.last, rf"binary\xff{MARKUP}")
     expect(page.locator("main img")).to_have_count(0)
 
 

@@ -25,7 +25,7 @@ const patternOf = (text, flags) => new RegExp(text.replace(/[\\^$.*+?()[\]{}|]/g
 
 /** A function that finds `text` in bytes; it returns [before, match, after] for display, or null. */
 function finderOf(text) {
-  const [inText, inBinary] = [patternOf(text, "iu"), patternOf(toBinary(fromText(text)), "")];
+  const [inText, inBinary] = [patternOf(text, "iu"), patternOf(toBinary(fromText(text)), "i")];
   return (octets, around = Infinity) => {
     const decoded = toText(octets);
     const whole = decoded ?? toBinary(octets);
