@@ -7,7 +7,7 @@ resumed as the client reads.
 
 Rules: an incomplete body aborts the connection, so that the client cannot take it for a
 complete one.  The connection is also aborted if the body has ended and the client does
-not read the rest.  Every streaming response tells proxies not to buffer it.
+not read the rest.
 """
 
 from __future__ import annotations
@@ -28,6 +28,11 @@ PIECE_BYTES: Final = 32 << 10
 """The most bytes of a large revision that are written to a watch's client at once.  The
 next piece waits while the client's connection is full."""
 
+UNBUFFERED: Final = {b"x-accel-buffering": b"no"}
+"""The header for a stream of events, which nginx would otherwise hold back until they
+fill a buffer.  A download must not have it: nginx's buffer frees the member from a slow
+client."""
+
 
 class Source(Protocol):
     """The producer of a streaming response's body, such as a watch or a backup."""
@@ -47,27 +52,18 @@ class Source(Protocol):
         """
 
 
-def _unbuffered(headers: Mapping[bytes, bytes]) -> Mapping[bytes, bytes]:
-    """
-    Return `headers` with the one that turns off nginx's buffering.  Without it, nginx
-    holds back the events of a watch until they fill a buffer.
-    """
-    return {**headers, b"x-accel-buffering": b"no"}
-
-
 @frozen(slots=True)
 class StreamingResponse:
     """
     A response whose body is written in pieces.
 
-    @ivar headers: those that were given, and `X-Accel-Buffering: no`.
     @ivar begin: starts producing the body.  It is called once with the `Sink` to which
         the body is written, may write immediately, and returns the body's producer.
     @ivar drop: called instead of `begin` if no body is sent: for a HEAD request, or
         because access was revoked in the meantime.
     """
 
-    headers: Mapping[bytes, bytes] = field(converter=_unbuffered)
+    headers: Mapping[bytes, bytes]
     clock: IReactorTime
     begin: Callable[[Sink], Source]
     drop: Callable[[], None]

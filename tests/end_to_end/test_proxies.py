@@ -242,6 +242,22 @@ def test_a_json_watch_gets_each_event_at_once(proxy: Proxy) -> None:
             assert event["kv"]["value"] == value
 
 
+def test_a_proxy_may_buffer_downloads(cluster: LocalCluster) -> None:
+    """Otherwise a slow client holds the member, and its restart breaks the download."""
+    node = cluster.nodes[1]
+    for number in range(10):
+        assert node.put(f"large/{number}", bytes(1_000_000)).status == 204
+    large = {"key": encoded("/large/"), "range_end": encoded("/large0")}
+    for answer in (
+        node.ask("GET", "/_/snapshot"),
+        node.ask("POST", "/v3/maintenance/snapshot", b"{}"),
+        node.ask("POST", "/v3/kv/range", json.dumps(large).encode()),
+    ):
+        names = {name.lower() for name in answer.headers}
+        assert answer.status == 200 and "x-accel-buffering" not in names
+    assert "transfer-encoding" in names, "the range was streamed"
+
+
 @over_all_transports
 def test_the_python_client(kind: str, proxy: Proxy) -> None:
     tls, value = TLS.from_files(proxy.ca_file), bytes(range(256)) * 4096
