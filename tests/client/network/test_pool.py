@@ -95,6 +95,24 @@ def test_a_call_never_gets_a_connection_to_the_member_that_it_has_left(pool):
     assert pool.take(CALL) is None
 
 
+@pytest.mark.parametrize("purpose", [NEW_LEASE, RENEWAL])
+def test_failures_do_not_pile_up_connections(pool, purpose):
+    connections = []
+    for _ in range(10):
+        connections.append(kept(pool, purpose))
+        pool.leave(begun=1)
+    assert [one for one in connections if not one.is_closed] == connections[-1:]
+
+
+def test_suspects_that_serve_again_do_not_replace_each_other(pool):
+    connections = [kept(pool, RENEWAL) for _ in range(4)]
+    pool.leave(begun=1)
+    while pool.reserve(is_suspect=True):
+        pool.keep(pool.take(RENEWAL), RENEWAL)
+        connections.append(kept(pool, NEW_LEASE))
+    assert not any(one.is_closed for one in connections)
+
+
 @pytest.mark.parametrize("purpose", [CALL, RENEWAL])
 def test_the_idle_connections_are_bounded(pool, purpose):
     connections = [kept(pool, purpose) for _ in range(IDLE_CONNECTIONS + 1)]
