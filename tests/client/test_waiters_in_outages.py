@@ -63,6 +63,51 @@ def test_a_waiter_queues_again_with_a_new_lease(kind, timeout):
     assert line.outcomes == [True] and line.waiter.is_held
 
 
+async def take_a_lock(client):
+    await (lock := client.lock("/outer", ttl=TTL)).acquire()
+    return lock
+
+
+async def take_a_job(client):
+    await client.queue("/outer", ttl=TTL).put("job")
+    return await client.queue("/outer", ttl=TTL).claim()
+
+
+@pytest.mark.parametrize("take", [take_a_lock, take_a_job])
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_wait_ends_if_it_began_under_something_that_is_lost(kind, take):
+    """Otherwise `with outer, inner:` would run its block without the outer lock."""
+    line = Line(kind)
+    outer = line.cluster.run(take(line.client))
+    line.wait()
+    line.stop(3 * TTL)
+    line.start(20)
+    assert (line.outcomes, outer.is_held) == ([LeaseLost], False)
+    assert line.cluster.run(line.client.count("/l/")) == 1
+
+
+@pytest.mark.parametrize("case", ["later", "released", "kept", "same lock"])
+def test_other_locks_of_its_client_do_not_end_a_wait(case):
+    line = Line()
+    if case == "same lock":
+        line.hand_over()
+    name = "/l" if case == "same lock" else "/other"
+    other = line.client.lock(name, ttl=3600 if case == "kept" else TTL)
+    if case == "later":
+        line.wait()
+    line.cluster.run(other.acquire())
+    if case != "later":
+        line.wait()
+    line.stop(3 * TTL)
+    if case == "released":
+        with pytest.raises(LeaseLost):
+            line.cluster.run(other.release())
+    line.start(20)
+    if case != "same lock":
+        line.hand_over()
+    assert line.outcomes == [True]
+
+
 def test_a_waiter_whose_lease_lives_outlasts_failed_reads():
     line = Line(ttl=600)
     line.wait()
