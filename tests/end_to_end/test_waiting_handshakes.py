@@ -107,26 +107,62 @@ def registration(number, client):
     return client.registration(f"/app/service{number}", "here", ttl=TTL)
 
 
-@in_thread
-def test_watches_and_calls_take_no_connection_that_renewals_need(run_fleet):
+def start_busy_calls(fleet, holders):
+    """Let watches and puts take all connections that they can."""
+
     def keep_busy(one):
         with contextlib.suppress(ClientError):
             one.exit(one.enter(lambda client: client.watch("/app/config")))
             one.run(one.client.put, "/app/config", "")
 
+    for one in holders * 4:
+        thread = threading.Thread(target=keep_busy, args=(one,))
+        thread.start()
+        fleet.stack.callback(thread.join, PATIENCE)
+    fleet.stack.callback(fleet.open)
+
+
+@in_thread
+def test_watches_and_calls_take_no_connection_that_renewals_need(run_fleet):
     with run_fleet() as fleet:
         holders, leases = fleet.join(), []
         for number, one in enumerate(holders):
             leases.append(fleet.enter(one, lease))
             leases.append(fleet.enter(one, partial(lock, number)).lease)
         fleet.shut()
-        busy = [threading.Thread(target=keep_busy, args=(one,)) for one in holders * 4]
-        for thread in busy:
-            thread.start()
-            fleet.stack.callback(thread.join, PATIENCE)
-        fleet.stack.callback(fleet.open)
+        start_busy_calls(fleet, holders)
         outlast_ttl(*leases)
         assert any(gate.waiting for gate in fleet.gates)
+
+
+@in_thread
+def test_calls_get_the_connection_back_with_the_end_of_the_last_lease(run_fleet):
+    with run_fleet() as fleet:
+        holders = fleet.join()
+        for one in holders:
+            one.run(one.client.put, "/app/config", "")
+        fleet.shut()
+        fleet.stack.callback(fleet.open)
+        for one in holders:
+            one.run(one.client.end_lease, one.run(one.client.create_lease, TTL))
+            one.exit(one.enter(lease))
+            one.run(one.client.put, "/app/config", "")
+        assert not any(gate.waiting for gate in fleet.gates)
+
+
+@in_thread
+def test_the_end_of_one_lease_leaves_the_connection_to_the_others(run_fleet):
+    with run_fleet() as fleet:
+        holders = fleet.join()
+        leases = [fleet.enter(one, lease) for one in holders]
+        ended = [one.enter(lease) for one in holders]
+        for one in holders:
+            one.run(one.client.put, "/app/config", "")
+        fleet.shut()
+        for one, kept in zip(holders, ended, strict=True):
+            one.exit(kept)
+        start_busy_calls(fleet, holders)
+        outlast_ttl(*leases)
 
 
 @in_thread

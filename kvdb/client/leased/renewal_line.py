@@ -135,6 +135,7 @@ class RenewalLine:
             )
             return attempts
 
+        self._calls.note_lease(lease)
         outcome: Deferred[HTTPResponse] = Deferred(cancel)
         first = None
         if not (may_wait and self._can_only_wait()):

@@ -13,7 +13,7 @@ with `calls`.
     connections, stdlib_tls       the connections of those transports
     transport                     the Twisted client's transport, over treq
     connecting, twisted_tls       its connections
-    pool                          idle connections, and those reserved for renewals
+    pool, live_leases             idle connections, and those reserved for renewals
     trust                         what the two implementations of TLS share
     hosts                         host names, and the choice among their addresses
     link_speed                    whether compressed responses pay

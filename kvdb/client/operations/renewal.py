@@ -27,4 +27,5 @@ def ttl_in(response: HTTPResponse) -> int:
 
 async def renew_with(calls: Calls, lease: str) -> int:
     """Renew `lease`, and return its time to live in seconds."""
+    calls.note_lease(lease)
     return ttl_in(await calls.call(renewal_request(lease)))
