@@ -1,5 +1,7 @@
 """A waiter for a lock outlasts an outage, and a holder does not."""
 
+from functools import partial
+
 import pytest
 from twisted.internet.defer import Deferred
 
@@ -63,18 +65,29 @@ def test_a_waiter_queues_again_with_a_new_lease(kind, timeout):
     assert line.outcomes == [True] and line.waiter.is_held
 
 
-async def take_a_lock(client):
-    await (lock := client.lock("/outer", ttl=TTL)).acquire()
-    return lock
+async def take_a_lock(name, client):
+    await (lock := client.lock(name, ttl=TTL)).acquire()
+    return lock.lease
 
 
 async def take_a_job(client):
     await client.queue("/outer", ttl=TTL).put("job")
-    return await client.queue("/outer", ttl=TTL).claim()
+    return (await client.queue("/outer", ttl=TTL).claim()).lease
 
 
-@pytest.mark.parametrize("take", [take_a_lock, take_a_job])
-@pytest.mark.parametrize("kind", KINDS)
+async def keep_a_lease(client):
+    return await client.kept_lease(TTL).__aenter__()
+
+
+@pytest.mark.parametrize(
+    ("kind", "take"),
+    [
+        *((kind, partial(take_a_lock, "/m")) for kind in KINDS),
+        *(("lock", partial(take_a_lock, name)) for name in ("m", "/long", "/l/below")),
+        ("lock", take_a_job),
+        ("lock", keep_a_lease),
+    ],
+)
 def test_a_wait_ends_if_it_began_under_something_that_is_lost(kind, take):
     """Otherwise `with outer, inner:` would run its block without the outer lock."""
     line = Line(kind)
@@ -82,8 +95,19 @@ def test_a_wait_ends_if_it_began_under_something_that_is_lost(kind, take):
     line.wait()
     line.stop(3 * TTL)
     line.start(20)
-    assert (line.outcomes, outer.is_held) == ([LeaseLost], False)
-    assert line.cluster.run(line.client.count("/l/")) == 1
+    assert (line.outcomes, outer.is_lost) == ([LeaseLost], True)
+    line.hand_over()
+    assert line.cluster.run(line.client.owner("/l")) is None
+
+
+def test_a_registration_does_not_end_a_wait():
+    line = Line()
+    line.cluster.run(line.client.registration("/here", "", ttl=TTL).start())
+    line.wait()
+    line.stop(3 * TTL)
+    line.start(20)
+    line.hand_over()
+    assert line.outcomes == [True]
 
 
 @pytest.mark.parametrize("case", ["later", "released", "kept", "same lock"])
