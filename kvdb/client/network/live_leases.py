@@ -27,11 +27,12 @@ class LiveLeases:
         """Record that `lease` is being created or renewed."""
         self._used.pop(lease, None)
         self._used[lease] = now
-        if len(self._used) > MAX_LIVE_LEASES:
-            for old in tuple(self._used)[: MAX_LIVE_LEASES // 2]:
-                self._used.pop(old, None)
+        for old, used in self._used.copy().items():
+            if now - used <= IDLE_SECONDS and len(self._used) <= MAX_LIVE_LEASES:
+                break
+            self._used.pop(old, None)
 
     def forget(self, lease: str, now: float) -> bool:
         """Record the end of `lease`, and return whether no other lease is live."""
         self._used.pop(lease, None)
-        return all(now - used > IDLE_SECONDS for used in tuple(self._used.values()))
+        return all(now - used > IDLE_SECONDS for used in self._used.copy().values())

@@ -17,6 +17,8 @@ def test_a_lease_counts_only_while_it_is_renewed():
     leases.note("a", 10)
     assert not leases.forget("b", 10 + IDLE_SECONDS)
     assert leases.forget("b", 11 + IDLE_SECONDS)
+    leases.note("c", 11 + IDLE_SECONDS)
+    assert list(leases._used) == ["c"]
 
 
 def test_a_renewed_lease_outlasts_the_bound():
