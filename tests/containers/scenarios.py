@@ -118,7 +118,10 @@ def _lose_pod_volume(site):
 def _corrupt_volume(site):
     """Flip a bit that the third member of compose.yaml finds only when it is read."""
     value = os.urandom(20_000)  # which compression leaves as it is
-    assert ask("PUT", f"{URLS[2]}/large", value).status == 204
+    # A start reads the blocks at both ends of the keys, so neighbours fill those.
+    values = {"large-0": bytes(20_000), "large-1": value, "large-2": bytes(20_000)}
+    for key, one in values.items():
+        assert ask("PUT", f"{URLS[2]}/{key}", one).status == 204
     site.type("docker compose stop kvdb3")  # flushes the store
     for table in volume_path("kvdb_kvdb3").glob("data/store/*/*.sst"):
         content = bytearray(table.read_bytes())
@@ -127,8 +130,8 @@ def _corrupt_volume(site):
             table.write_bytes(content)
     site.type("docker compose start kvdb3")
     with _rejoining(site, "a store is corrupt", "kvdb-kvdb3-1", 2):
-        assert ask("GET", f"{URLS[2]}/large").status == 503
-    assert ask("GET", f"{URLS[2]}/large").body == value
+        assert ask("GET", f"{URLS[2]}/large-1").status == 503
+    assert ask("GET", f"{URLS[2]}/large-1").body == value
 
 
 def _change_addresses(site, script):
