@@ -118,7 +118,8 @@ def _lose_pod_volume(site):
 def _corrupt_volume(site):
     """Flip a bit that the third member of compose.yaml finds only when it is read."""
     value = os.urandom(20_000)  # which compression leaves as it is
-    # A start reads the blocks at both ends of the keys, so neighbours fill those.
+    # Opening the store reads the blocks that hold a table's first and last keys.  A
+    # large value on each side keeps the corrupt one out of those blocks.
     values = {"large-0": bytes(20_000), "large-1": value, "large-2": bytes(20_000)}
     for key, one in values.items():
         assert ask("PUT", f"{URLS[2]}/{key}", one).status == 204
