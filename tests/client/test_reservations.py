@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from kvdb.client import ClientError
+from kvdb.client import ClientError, NotFound
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.testing import FakeCluster
 
@@ -64,3 +64,32 @@ def test_the_reservation_ends_with_the_last_lease(use, has_another, monkeypatch)
         assert "share" not in steps
     else:
         assert steps[0] == "share", "the request that ends a lease needs it too"
+
+
+def renew_by_hand(cluster, client):
+    lease = cluster.run(client.create_lease(10))
+    cluster.run(cluster.client().end_lease(lease))
+    with pytest.raises(NotFound):
+        cluster.run(client.renew_lease(lease))
+
+
+def renew_in_the_background(cluster, client):
+    kept = cluster.run(client.kept_lease(10).__aenter__())
+    cluster.run(cluster.client().end_lease(kept.id))
+    cluster.run(kept.when_lost())
+
+
+@pytest.mark.parametrize("has_another", [False, True])
+@pytest.mark.parametrize("renew", [renew_by_hand, renew_in_the_background])
+def test_the_reservation_ends_when_a_renewal_misses_the_last_lease(
+    renew, has_another, monkeypatch
+):
+    """A program that then creates another lease must not need a new connection."""
+    shared = []
+    monkeypatch.setattr(HTTPTransport, "unreserve", lambda one, _: shared.append(one))
+    cluster = FakeCluster()
+    client = cluster.client()
+    if has_another:
+        cluster.run(client.create_lease(10))
+    renew(cluster, client)
+    assert (client._calls.transport in shared) is not has_another

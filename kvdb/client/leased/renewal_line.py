@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred
 
+from kvdb.client.errors import NotFound
 from kvdb.client.leased.tasks import Task, Tasks, is_discarded
 from kvdb.client.network.calls import MAX_OVERLAP, Attempts, Calls
 from kvdb.client.network.exchange import (
@@ -146,6 +147,9 @@ class RenewalLine:
         self._line[lease] = place
         try:
             return await outcome
+        except NotFound:
+            self._calls.forget_lease(lease)
+            raise
         finally:
             if self._line.get(lease) is place:
                 del self._line[lease]

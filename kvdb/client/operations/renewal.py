@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvdb.client import lazy_model as model
+from kvdb.client.errors import NotFound
 from kvdb.client.network.calls import Calls
 from kvdb.client.network.exchange import HTTPRequest, HTTPResponse, Purpose
 
@@ -28,4 +29,8 @@ def ttl_in(response: HTTPResponse) -> int:
 async def renew_with(calls: Calls, lease: str) -> int:
     """Renew `lease`, and return its time to live in seconds."""
     calls.note_lease(lease)
-    return ttl_in(await calls.call(renewal_request(lease)))
+    try:
+        return ttl_in(await calls.call(renewal_request(lease)))
+    except NotFound:
+        calls.forget_lease(lease)
+        raise
