@@ -23,6 +23,7 @@ RELEASES = {
     "2baf464": 10,
     "ab279a3": 10,
     "961cdab": 10,
+    "bd80304": 10,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
