@@ -61,6 +61,10 @@ class Overlay:
         self._below.write(dict(self._changes))
         self._changes.clear()
 
+    def try_scan(self, low: bytes, high: bytes, max_skipped: int) -> Iterator[Pair]:
+        """Scan without a bound, because no member waits for an overlay."""
+        return self.scan(low, high)
+
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         changed = list(self._changes.irange(low, high, (True, False)))
         place = 0

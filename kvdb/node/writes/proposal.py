@@ -15,6 +15,7 @@ from typing import Final
 from attrs import define
 
 from kvdb.common.tasks import Completion
+from kvdb.node.writes.weighing import Weighing
 from kvdb.raft.messages import Entry, EntryType
 from kvdb.store.codecs.command_codec import join_commands
 from kvdb.store.commands import Command, Outcome
@@ -68,6 +69,7 @@ class Proposal:
     @ivar preceding: encoded short commands that go before `data` in the same entry.
     @ivar work: what it takes of the `WriteWindow`.
     @ivar command: the command, if it may be an unlock.
+    @ivar weighing: finds the work that `work` still lacks; None if it lacks none.
     @ivar has_left: whether its caller has left.
     @ivar mark: its position in the `WriteWindow`; 0 if it has never been in flight.
     @ivar term: the term whose leader accepted the proposal; `QUEUED` if none has yet;
@@ -91,6 +93,7 @@ class Proposal:
     priority: Priority
     work: int
     command: Command | None
+    weighing: Weighing | None
     has_left: bool = False
     mark: int = 0
     term: int = QUEUED

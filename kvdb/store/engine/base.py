@@ -65,6 +65,10 @@ class EngineDamaged(EngineCorrupt, Unavailable):
     """
 
 
+class TooManyTombstones(Exception):
+    """`Engine.try_scan` has given up among the markers that deleted records leave."""
+
+
 @define(slots=True, eq=False)
 class Damage:
     """
@@ -162,6 +166,14 @@ class Engine(Protocol):
         """
         Yield the key and value of each current record with `low <= key < high`, in
         order.  The iterator must not be used after a write.
+        """
+
+    def try_scan(self, low: bytes, high: bytes, max_skipped: int) -> Iterator[Pair]:
+        """
+        Like `scan`, for a caller that prefers no result to a long wait.
+
+        @raise TooManyTombstones: over `max_skipped` deleted or replaced records lie
+            before the next current one, and no compaction has removed them yet.
         """
 
     def begin_flush(self) -> None:

@@ -110,6 +110,9 @@ class MemoryEngine:
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         return MemoryView(self._pairs, self.corrupt_keys, self.damage).scan(low, high)
 
+    def try_scan(self, low: bytes, high: bytes, max_skipped: int) -> Iterator[Pair]:
+        return self.scan(low, high)  # a deleted record leaves nothing behind
+
     def begin_flush(self) -> None:
         # Includes what the last flush has not made durable.
         self._flushing = {**self._undo, **self._flushing}

@@ -390,3 +390,21 @@ def test_a_few_long_commands_are_a_queue_and_fill_the_window():
     window.note_done(COMMAND_WORK)
     window.applied(1.2, COMMAND_WORK, 0.1)
     assert 0 < window.free(1.2, TIMEOUT) <= 2 * COMMAND_WORK
+
+
+def test_a_long_entry_is_no_reason_to_think_that_the_writes_in_flight_are_lost():
+    window = WriteWindow()
+    window.proposed(0.0, int(window.size))
+    window.applied(0.1, 0, 0.01)
+    assert window.free(LONGEST_STALL_SECONDS - 0.1, TIMEOUT) == 0
+    assert window.free(LONGEST_STALL_SECONDS, TIMEOUT) > 0
+
+
+def test_a_release_goes_ahead_in_time_although_the_window_rarely_opens():
+    member = Member(rate=0)
+    for _ in range(10_000):
+        member.write()
+    release = member.write(command="release")
+    member.run(TIMEOUT - 1)
+    assert release in [sequence for _, sequence in member.log]
+    assert release - 1 not in [sequence for _, sequence in member.log]

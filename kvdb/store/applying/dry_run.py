@@ -1,0 +1,102 @@
+"""
+Counts what a command would touch if it were applied now, before it is proposed.
+
+A dry run plans the command as applying it would (`kvdb.store.transactor`), and drops
+the plan.  So it takes the same branches, obeys the same limits, pauses in the same way,
+and reads nothing that applying the command would not read.
+
+Rule: a dry run changes nothing.  The store may change at each pause and before the
+command is applied, so the counts are estimates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from attrs import define, evolve
+
+from kvdb.store.applying.pace import Pace, Work
+from kvdb.store.commands import Command, Delete, EndLease
+from kvdb.store.engine.base import Pair
+from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.engine.record_cache import RecordCache
+from kvdb.store.keyspace import Keyspace
+from kvdb.store.ranges.range_part import TIMED_BYTES
+from kvdb.store.transaction import Transaction
+from kvdb.store.transactor import Plan, plan_end_of_lease, plan_transaction
+
+MAX_SKIPPED_RECORDS: Final = 16_384
+"""The most deleted records that a dry run passes over in a row before it gives up.  The
+engine cannot pause among them, and needs a few milliseconds for so many."""
+
+
+class _ImpatientBatch(WriteBatch):
+    """An empty batch, whose scans give up after `MAX_SKIPPED_RECORDS`."""
+
+    __slots__ = ()
+
+    def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
+        return self.engine.try_scan(low, high, MAX_SKIPPED_RECORDS)
+
+
+@define(slots=True, eq=False)
+class Tally(Pace):
+    """
+    A `Pace` that counts what a dry run reads.
+
+    @ivar keys: the number of keys that the command deletes, or compares in a range.
+    @ivar size: the bytes of their records.
+    """
+
+    keys: int = 0
+    size: int = 0
+
+    def scan(
+        self,
+        scan_from: Callable[[bytes], Iterator[Pair]],
+        low: bytes,
+        timed_bytes: int = TIMED_BYTES,
+    ) -> Iterator[Pair | None]:
+        for pair in Pace.scan(self, scan_from, low, timed_bytes):
+            if pair is not None:
+                self.keys += 1
+                self.size += len(pair[1])
+            yield pair
+
+
+def dry_run(keys: Keyspace, command: Command, version: int, tally: Tally) -> Work[None]:
+    """
+    Count in `tally` the keys that `command` would delete or compare.
+
+    @param version: the protocol version that all members support.
+    @raise EngineError: a record cannot be read.
+    @raise TooManyTombstones: a range has many keys that were deleted earlier.
+    """
+    # With a batch and a cache of its own, a dry run cannot affect what is applied.
+    keys = evolve(keys, batch=_ImpatientBatch(keys.batch.engine), recent=RecordCache())
+    match command:
+        case Delete(key=key):
+            if record := keys.current(b"k" + key):
+                tally.keys, tally.size = 1, len(record)
+            return
+        case EndLease():
+            yield from plan_end_of_lease(keys, command, version, tally)
+        case Transaction():
+            plan = yield from plan_transaction(keys, command, version, tally)
+            if isinstance(plan, Plan):
+                _count_unscanned(plan, tally)
+
+
+def _count_unscanned(plan: Plan, tally: Tally) -> None:
+    """
+    Make `tally` cover all deletions of `plan`.  A transaction finds single keys, and
+    the keys of the lease that it ends, without a scan that `tally` could count.
+    """
+    sizes = [
+        len(record)
+        for found in plan.deleted
+        if isinstance(found, list)
+        for _, record in found
+    ]
+    tally.keys, tally.size = max(tally.keys, len(sizes)), max(tally.size, sum(sizes))
