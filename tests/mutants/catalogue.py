@@ -2327,11 +2327,23 @@ MUTANTS: Final = (
     Mutant(
         "a range of the past lacks keys that were deleted since",
         "store/ranges/range_view.py",
-        "            while past is not None and past[0] < key:\n"
-        "                if past[1]:\n"
-        "                    yield past\n",
-        "            while past is not None and past[0] < key:\n",
+        "(past[0], key)\n                yield past\n",
+        "(past[0], key)\n",
         seed=110,
+    ),
+    Mutant(
+        "a range of the past does not pause among keys that were created since",
+        "store/ranges/range_view.py",
+        "            else:\n                yield key, before\n",
+        "            elif before:\n                yield key, before\n",
+        tests="tests/common/test_scans.py",
+    ),
+    Mutant(
+        "a range of the past does not pause in the history of newer keys",
+        "store/ranges/range_view.py",
+        "if newer and newer != prefix:",
+        "if False:",
+        tests="tests/common/test_scans.py",
     ),
     Mutant(
         "the first kept revision cannot be read",

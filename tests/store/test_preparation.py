@@ -105,7 +105,8 @@ def random_command(rng, revision):
 def visible(store):
     """All that a reader can learn about the keys, now and one revision earlier."""
     view = store.open_range(max(store.revision - 1, store.compacted_revision))
-    earlier, counted = list(view.scan(ALL_KEYS)), finish(view.count(ALL_KEYS))
+    earlier = [(key, record) for key, record in view.scan(ALL_KEYS) if record]
+    counted = finish(view.count(ALL_KEYS))
     view.close()
     assert counted == len(earlier)
     records = list(store.range(ALL_KEYS, 100))

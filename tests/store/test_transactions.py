@@ -249,6 +249,9 @@ def seen(store: Store, wanted: KeyRange, revision: int) -> State:
     view = store.open_range(revision)
     found = {}
     for key, data in view.scan(wanted):
+        if not data:
+            assert store.get(key, revision) is None
+            continue
         record = decode_record(data)
         assert record == store.get(key, revision)
         found[key] = (
