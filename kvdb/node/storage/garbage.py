@@ -41,6 +41,11 @@ FLUSHED_TOMBSTONES: Final = 8192
 """The number of deleted keys after which even a busy member flushes its store.  The
 engine compacts a file with so many tombstones in a row, but not its write buffer."""
 
+FLUSHED_SWEPT_RECORDS: Final = 1 << 16
+"""The number of swept past records after which even a busy member flushes its store.  A
+read at a past revision may step over all their tombstones in one call of the engine.
+It is far above `FLUSHED_TOMBSTONES`, because each overwrite of a key leaves one."""
+
 INHERITED_GARBAGE_BYTES: Final = 256 << 20
 """How much of the history that was discarded before a start is assumed to be still in
 the engine's files.  The true amount is unknown, and a large store should not be
@@ -63,6 +68,7 @@ class Garbage:
     _next_check: float = 0.0
     _unflushed_bytes: int = 0  # at the last check
     _flushed_keys: int = 0  # `Store.deleted_keys` at the last flush
+    _flushed_records: int = 0  # `Store.swept_records` at the last flush
     _reclaimed_bytes: int = 0  # `_total_bytes` at the last reclaim
 
     def check(self, now: float) -> None:
@@ -78,10 +84,13 @@ class Garbage:
             # A snapshot brings no garbage, and restarts the store's count of deletions.
             inherited = INHERITED_GARBAGE_BYTES if self._engine is None else 0
             self._reclaimed_bytes = max(0, store.discarded_bytes() - inherited)
-            self._engine, self._flushed_keys = store.engine, 0
+            self._engine, self._flushed_keys, self._flushed_records = store.engine, 0, 0
             return  # it takes two checks to know whether the member is quiet
         is_quiet = abs(self._unflushed_bytes - before) < QUIET_BYTES
-        if store.deleted_keys - self._flushed_keys >= FLUSHED_TOMBSTONES:
+        if (
+            store.deleted_keys - self._flushed_keys >= FLUSHED_TOMBSTONES
+            or store.swept_records - self._flushed_records >= FLUSHED_SWEPT_RECORDS
+        ):
             self.is_flush_due = True
         if is_quiet and store.is_swept:
             least = max(store.size_bytes // GARBAGE, MIN_GARBAGE_BYTES)
@@ -91,6 +100,7 @@ class Garbage:
     def note_flush(self) -> None:
         """Record that a flush of the store begins."""
         self._flushed_keys, self.is_flush_due = self._store.deleted_keys, False
+        self._flushed_records = self._store.swept_records
 
     def note_reclaim(self) -> None:
         """Record that the engine is asked to compact all of its files."""

@@ -62,14 +62,18 @@ def test_a_request_waits_until_the_history_is_removed(cluster, reclaims, monkeyp
     assert reclaims == [True]
 
 
-def test_many_tombstones_are_flushed(cluster, monkeypatch):
-    monkeypatch.setattr(garbage, "FLUSHED_TOMBSTONES", 5)
+@pytest.mark.parametrize("bound", ["FLUSHED_TOMBSTONES", "FLUSHED_SWEPT_RECORDS"])
+def test_many_tombstones_are_flushed(cluster, monkeypatch, bound):
+    monkeypatch.setattr(garbage, bound, 5)
     store = cluster.leader().store
     discard(cluster, 5, 1)
     applied = store.applied_index
     assert store.durable_index < applied
     cluster.run(4)
     assert store.durable_index >= applied
+    cluster.put(cluster.leader(), b"other", b"")
+    cluster.run(4)
+    assert store.durable_index < store.applied_index  # they cause only one flush
 
 
 @pytest.mark.logs_errors
