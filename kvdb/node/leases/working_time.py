@@ -21,16 +21,21 @@ Rules:
   hangs, but if commits are slow again and again, equally long waits are counted.
 * Renewals wait behind an entry that takes long to apply.  So leases are extended after
   such an entry as after an outage, however short it was.
+* A member that is cut off takes that for an outage.  When it catches up, the time that
+  leaders have recorded in the log meanwhile is deducted from that outage.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from attrs import define, field
 from twisted.internet.interfaces import IReactorTime
+
+from kvdb.store.leases import MAX_CLOCK_STEP_MS
 
 CLOCK_SECONDS: Final = 2.0
 """While leases exist, the leader commits an entry at least once in this many seconds,
@@ -140,6 +145,12 @@ class RealTime:
             outage.
         """
 
+    def note_recorded(self, seconds: float) -> None:
+        """
+        Learn how many seconds leaders have recorded in the log as elapsed, up to the
+        entries that were just passed to `progressed`.
+        """
+
 
 @define(slots=True, eq=False)
 class WorkingTime(RealTime):
@@ -166,6 +177,9 @@ class WorkingTime(RealTime):
     )
     _slow_seconds: float = 0.0
     _applying_since: float | None = None  # in real time
+    _recorded: float = math.inf  # by leaders in the log; unknown before the first proof
+    # The lead of `_recorded` over `_proven` that the last outage can explain.
+    _explained_lead: float = math.inf
 
     @property
     def _longest_wait(self) -> float:
@@ -253,6 +267,9 @@ class WorkingTime(RealTime):
             self.interruptions += 1
             if was_expected and waited >= LONG_OUTAGE_SECONDS:
                 self._remember(Outage(self._proven, waited))
+                # One step may have been measured before the outage, or as it began.
+                step = MAX_CLOCK_STEP_MS / 1000
+                self._explained_lead = self._recorded + step - self._proven
         else:
             self._proven += waited
         applying = 0.0 if self._applying_since is None else now - self._applying_since
@@ -267,6 +284,21 @@ class WorkingTime(RealTime):
         self._proved_at = self._ticked_at = now
         self._is_interrupted = self._has_ticked = False
         self._unapplied_since = self._applying_since = None
+
+    def note_recorded(self, seconds: float) -> None:
+        self._recorded = seconds
+        missed = seconds - self._proven - self._explained_lead
+        if missed <= 0:
+            return
+        # The cluster worked for so long without this member.  Left in the outage, that
+        # time would extend a dead client's lease if this member became the leader.
+        self._explained_lead += missed
+        *earlier, last = self._outages
+        self._outages.clear()
+        self._outages.extend(Outage(one.ended - missed, one.seconds) for one in earlier)
+        # The recorded time is too coarse to rule out a short outage.
+        least = min(last.seconds, LONG_OUTAGE_SECONDS)
+        self._outages.append(Outage(last.ended, max(last.seconds - missed, least)))
 
     def _note_commit_wait(self, seconds: float) -> None:
         """Adapt to a commit for which entries have waited `seconds` in the log."""
