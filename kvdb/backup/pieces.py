@@ -15,6 +15,8 @@ from functools import partial
 from threading import Thread
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
+from kvdb.threads import NoThread, start_thread
+
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
@@ -64,7 +66,7 @@ def written_by(produce: Callable[[BinaryIO], None]) -> Generator[bytes, None, No
     An exception of `produce` is raised in place of the end.
     """
     reading, writing = os.pipe()
-    thread, errors = _start(produce, writing, "wb")
+    thread, errors = _start(produce, writing, "wb", reading)
     try:
         with open(reading, "rb") as pipe:
             yield from pieces_of(pipe)
@@ -81,7 +83,7 @@ def read_by(consume: Callable[[BinaryIO], object]) -> Iterator[BinaryIO]:
     when `consume` has returned, and raises its exception.
     """
     reading, writing = os.pipe()
-    thread, errors = _start(consume, reading, "rb")
+    thread, errors = _start(consume, reading, "rb", writing)
     try:
         with open(writing, "wb") as pipe:
             yield pipe
@@ -95,9 +97,13 @@ def read_by(consume: Callable[[BinaryIO], object]) -> Iterator[BinaryIO]:
 
 
 def _start(
-    work: Callable[[BinaryIO], object], descriptor: int, mode: str
+    work: Callable[[BinaryIO], object], descriptor: int, mode: str, other_end: int
 ) -> tuple[Thread, list[BaseException]]:
-    """Run `work` on one end of a pipe.  Its error is listed before that end closes."""
+    """
+    Run `work` on one end of a pipe.  Its error is listed before that end closes.
+
+    @raise NoThread: `work` was not run, and both ends are closed.
+    """
     errors: list[BaseException] = []
 
     def run() -> None:
@@ -107,6 +113,9 @@ def _start(
             except BaseException as error:
                 errors.append(error)
 
-    thread = Thread(target=run, name="backup pipe", daemon=True)
-    thread.start()
-    return thread, errors
+    try:
+        return start_thread("backup pipe", run), errors
+    except NoThread:
+        os.close(descriptor)
+        os.close(other_end)
+        raise

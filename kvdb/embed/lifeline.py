@@ -19,8 +19,9 @@ import select
 import signal
 import time
 from contextlib import suppress
-from threading import Thread
 from typing import Final
+
+from kvdb.threads import start_thread
 
 POLL_MILLISECONDS: Final = 100
 """How often a member checks that its application's process still exists."""
@@ -34,6 +35,7 @@ def end_with_application(application_pid: int, channel: int, data_dir: str) -> N
     Start the thread that ends this process after its parent, `application_pid`.
 
     @param channel: the file descriptor of a socket whose other end the parent holds.
+    @raise NoThread: the thread was not started.
     """
 
     def watch() -> None:
@@ -47,7 +49,7 @@ def end_with_application(application_pid: int, channel: int, data_dir: str) -> N
         time.sleep(ORPHAN_SECONDS)
         os.kill(os.getpid(), signal.SIGKILL)
 
-    Thread(target=watch, name="lifeline", daemon=True).start()
+    start_thread("lifeline", watch)
 
 
 def wait_for_previous_member(data_dir: str) -> None:

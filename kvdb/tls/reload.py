@@ -23,6 +23,8 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.threads import NoThread
+
 log = Logger(namespace="kvdb.tls")
 
 RELOAD_SECONDS: Final = 5.0
@@ -151,6 +153,12 @@ class Reloadable(Generic[Read]):
             self.check()
 
     def _load_failed(self, failure: Failure) -> None:
+        if failure.check(NoThread):
+            # It equals no stamp, so the next periodic check loads the files.  Otherwise
+            # rights that the operator has withdrawn would stay in effect.
+            self._stamp = object()
+            log.warn("cannot reload {what}: {why}", what=self.what, why=failure.value)
+            return
         failure.trap(InvalidFile)
         self.problem = f"{failure.value}; the previous version stays in effect"
         log.error("{problem}", problem=self.problem)

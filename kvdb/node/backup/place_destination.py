@@ -16,6 +16,7 @@ from kvdb.backup.retention import Retention
 from kvdb.backup.storage.interface import StorageError
 from kvdb.node.backup.destination import BackupFailed, ChainEnd, Claimed
 from kvdb.raft.messages import Entry
+from kvdb.threads import NoThread
 
 T = TypeVar("T")
 
@@ -95,6 +96,6 @@ class PlaceDestination:
 
 
 def as_backup_failure(failure: Failure) -> Any:
-    """An errback that turns a `StorageError` into `BackupFailed`."""
-    failure.trap(StorageError)
+    """An errback that turns a `StorageError` or `NoThread` into `BackupFailed`."""
+    failure.trap(StorageError, NoThread)
     raise BackupFailed(str(failure.value))

@@ -14,6 +14,8 @@ Rules:
   all lines together.
 * Signal handlers and finalizers log too, in the middle of any other call.  That is why
   the lock is reentrant.
+* If the system refuses to start the thread, lines stay queued, and each new one repeats
+  the start.  A caller that would wait for the thread writes the lines itself.
 """
 
 from __future__ import annotations
@@ -25,6 +27,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
+
+from kvdb.threads import RetriedThread
 
 MAX_QUEUED_LOG_BYTES: Final = 1 << 20
 """The total size of the log lines that may wait to be written; more are dropped."""
@@ -82,7 +86,7 @@ class LogQueue:
         self._must_rotate = False
         self._is_writing = False
         self._wait_seconds = LOG_FLUSH_SECONDS
-        self._thread: threading.Thread | None = None
+        self._thread: RetriedThread | None = None
 
     def start(self) -> None:
         """
@@ -90,9 +94,8 @@ class LogQueue:
         because threads do not survive a fork.
         """
         if self._thread is None:
-            thread = threading.Thread(target=self._run, name="log", daemon=True)
-            thread.start()
-            self._thread = thread
+            self._thread = RetriedThread("log", self._run)
+        self._thread.try_start()
 
     def stop_waiting(self) -> None:
         """Let `write` return at once from now on, because the reactor is starting."""
@@ -119,17 +122,25 @@ class LogQueue:
             self._changed.notify_all()
         if self._thread is None:
             return True
-        self._thread.join(LOG_FLUSH_SECONDS)
-        return not self._thread.is_alive()
+        if not self._thread.try_start():
+            self._write_all()
+        return self._thread.join(LOG_FLUSH_SECONDS)
 
     def write_if_never_started(self) -> None:
         """Write the queued lines of a daemon that exits before it has started."""
-        while self._thread is None and self._has_work():
+        if self._thread is None:
+            self._write_all()
+
+    def _write_all(self) -> None:
+        """Write the queued lines in the caller's thread, as the queue has none."""
+        while self._has_work():
             self._write_next()
 
     def write(self, text: str) -> None:
         """Queue a line, or drop it if the queue is full."""
         line = _encode(text)
+        if self._thread is not None:
+            self._thread.try_start()
         with self._changed:
             if self._queued_bytes + len(line) <= self._max_bytes:
                 self._queued_bytes += len(line)
@@ -156,10 +167,12 @@ class LogQueue:
         return bool(self._queue) or self._must_rotate
 
     def _wait_until_written(self) -> None:
-        if self._wait_seconds <= 0 or self._thread in (
-            None,
-            threading.current_thread(),
-        ):
+        if self._wait_seconds <= 0 or self._thread is None:
+            return
+        if self._thread.thread is None:
+            self._write_all()
+            return
+        if self._thread.thread is threading.current_thread():
             return
         began = time.monotonic()
         self._changed.wait_for(

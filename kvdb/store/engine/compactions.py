@@ -27,7 +27,7 @@ from collections import Counter
 from contextlib import suppress
 from itertools import pairwise
 from operator import itemgetter
-from threading import Event, Thread
+from threading import Event
 from typing import Any, Final
 from weakref import ref
 
@@ -35,6 +35,7 @@ from attrs import define, field
 from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
 
 from kvdb.store.engine.base import MAX_RESERVE_BYTES
+from kvdb.threads import RetriedThread
 
 STEP_BYTES: Final = 512 << 20
 """
@@ -124,11 +125,15 @@ class Compactions:
     _deferred_since: float = field(default=math.inf, init=False)
     _holds: set[ref[FileHold]] = field(factory=set, init=False)
     _stopping: Event = field(factory=Event, init=False)
-    _thread: Thread = field(init=False)
+    _thread: RetriedThread = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._thread = Thread(target=self._run, name="compactions", daemon=True)
-        self._thread.start()
+        self._thread = RetriedThread("compactions", self._run)
+        self.try_start()
+
+    def try_start(self) -> None:
+        """Start the thread, if the system has refused that so far."""
+        self._thread.try_start()
 
     def stop(self, *, cancels: bool = True) -> None:
         """

@@ -15,10 +15,12 @@ import ctypes
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from threading import Event, Thread
+from threading import Event
 from typing import Any, Final
 
 from attrs import define, field
+
+from kvdb.threads import RetriedThread
 
 WRITEBACK_IDLE_SECONDS: Final = 0.2
 """Interval between two checks whether RocksDB is writing files."""
@@ -49,11 +51,15 @@ class Writeback:
     is_writing: Callable[[], bool]
     _stopping: Event = field(factory=Event, init=False)
     _sizes: dict[str, int] = field(factory=dict, init=False)
-    _thread: Thread = field(init=False)
+    _thread: RetriedThread = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._thread = Thread(target=self._run, name="writeback", daemon=True)
-        self._thread.start()
+        self._thread = RetriedThread("writeback", self._run)
+        self.try_start()
+
+    def try_start(self) -> None:
+        """Start the thread, if the system has refused that so far."""
+        self._thread.try_start()
 
     def stop(self) -> None:
         """Stop the writeback thread, and wait until it has ended."""
