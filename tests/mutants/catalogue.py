@@ -2238,6 +2238,27 @@ MUTANTS: Final = (
         "        return 0\n",
         tests="tests/node/leases/test_lease_expiry.py::test_a_restart_of_all_members_delays_a_lease_little",
     ),
+    Mutant(
+        "a member that has caught up keeps the ages that it gave to leases",
+        "node/leases/lease_expiry.py",
+        "        self._review()\n",
+        "",
+        seed=7,
+    ),
+    Mutant(
+        "a member that was cut off extends leases as after an outage",
+        "node/leases/working_time.py",
+        "max(last.seconds - missed, least)",
+        "last.seconds",
+        tests="tests/node/leases/test_absent_leaders.py",
+    ),
+    Mutant(
+        "a thread that was refused is not started again",
+        "threads.py",
+        "            except NoThread:\n                pass\n",
+        "            except NoThread:\n                self._work = None\n",
+        tests="tests/server/test_refused_threads.py -k passwords",
+    ),
     # Sharing the reactor.
     Mutant(
         "a lane serves its whole queue in one turn",
