@@ -33,6 +33,8 @@ class Mutant:
 
 
 _REJOINS: Final = "tests/simulation/test_rejoins.py"
+_WEIGHING: Final = "tests/node/writes/test_weighing.py"
+_LINK_ROOM: Final = "tests/node/writes/test_link_room.py"
 _REMEMBERED: Final = "tests/access/test_remembered_tokens.py"
 
 MUTANTS: Final = (
@@ -344,6 +346,43 @@ MUTANTS: Final = (
         "free = 0 if first is None else write_window.free(now, first.seconds)",
         "free = math.inf",
         seed=66,
+    ),
+    Mutant(
+        "deletions: one weighs only what its request shows",
+        "node/writes/proposals.py",
+        "        self.queues.add_work(one, work)\n",
+        "",
+        tests=f"{_WEIGHING} -k renewal_overtakes",
+    ),
+    Mutant(
+        "deletions: later writes overtake one that is being weighed",
+        "node/writes/write_queues.py",
+        "            if one.weighing is not None and not weigh(one):\n"
+        "                break\n",
+        "            if one.weighing is not None and not weigh(one):\n"
+        "                continue\n",
+        tests=f"{_WEIGHING} -k keeps_the_order",
+    ),
+    Mutant(
+        "deletions: the lease that a transaction ends bypasses the window",
+        "node/node.py",
+        "return self.requests.finish(command)",
+        "return self.requests.write(command)",
+        tests=f"{_WEIGHING} -k end_in_transaction",
+    ),
+    Mutant(
+        "thin links: the leader takes full links for free ones",
+        "node/writes/link_room.py",
+        "return self._portion if has_majority else 0",
+        "return self._portion",
+        tests=f"{_LINK_ROOM} -k renewal_overtakes",
+    ),
+    Mutant(
+        "thin links: a forwarded unlock waits until it is dropped",
+        "node/writes/forwarded_proposals.py",
+        "overdue = now + self.timeout / 2",
+        "overdue = now",
+        tests=f"{_LINK_ROOM} -k drop_nothing",
     ),
     Mutant(
         "floods: a write whose caller has left keeps waiting",
