@@ -42,10 +42,13 @@ class LinkRoom:
 
     @param queued_bytes: returns the bytes that wait to be sent to each connected
         member, by its id.
+    @ivar free: the bytes that may be proposed in this turn; the last write may exceed
+        them.  The leader subtracts what it proposes.
     """
 
     _node_id: int
     _queued_bytes: Callable[[], Mapping[int, int]]
+    free: int = 0
     _recent_bytes: int = 0
     _portion: int = SMALLEST_PORTION_BYTES
 
@@ -59,11 +62,14 @@ class LinkRoom:
         self._recent_bytes -= average
         self._portion = max(SMALLEST_PORTION_BYTES, average)
 
-    def free(self, tracker: Tracker) -> int:
-        """Return the bytes that may be proposed now; the last write may exceed them."""
+    def measure(self, tracker: Tracker) -> None:
+        """Set `free` to one portion, or to 0 if the majority needs a full link."""
+        self.free = self._portion if self._has_room(tracker) else 0
+
+    def _has_room(self, tracker: Tracker) -> bool:
         queued = self._queued_bytes()
         if max(queued.values(), default=0) < self._portion:
-            return self._portion
+            return True
         # A follower that is being probed or gets a snapshot is sent almost no entries,
         # so its empty queue proves nothing.
         unhindered = {
@@ -72,5 +78,4 @@ class LinkRoom:
             if progress.state is ProgressState.REPLICATE
             and queued.get(node, self._portion) < self._portion
         }
-        has_majority = tracker.configuration.is_quorum({self._node_id, *unhindered})
-        return self._portion if has_majority else 0
+        return tracker.configuration.is_quorum({self._node_id, *unhindered})

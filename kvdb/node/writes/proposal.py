@@ -45,12 +45,14 @@ class Priority(enum.IntEnum):
     LEASE_RENEWAL = 0
     OWN = 1
     UNLOCK = 2
-    CLIENT = 3
+    LARGE_UNLOCK = 3
+    CLIENT = 4
 
 
 LEASE_RENEWAL: Final = Priority.LEASE_RENEWAL
 OWN: Final = Priority.OWN
 UNLOCK: Final = Priority.UNLOCK
+LARGE_UNLOCK: Final = Priority.LARGE_UNLOCK
 CLIENT: Final = Priority.CLIENT
 
 

@@ -28,7 +28,7 @@ from kvdb.node.writes.write_window import ASSUMED_RATE, QUEUE_SECONDS
 from kvdb.store.applying.dry_run import Tally
 from kvdb.store.applying.pace import Work
 from kvdb.store.commands import Command
-from kvdb.store.engine.base import EngineError, TooManyTombstones
+from kvdb.store.engine.base import EngineError, TooManyTombstones, never_over
 from kvdb.store.store import Store
 
 ALWAYS_WEIGHED_WORK: Final = ASSUMED_RATE * QUEUE_SECONDS
@@ -69,6 +69,8 @@ class Weighing:
         except TooManyTombstones:
             # Applying passes over all of them, and nobody knows how many they are.
             return _work_of(tally) + int(ALWAYS_WEIGHED_WORK)
+        finally:
+            tally.is_over = never_over  # or only the garbage collector could free it
         self._seconds += self._clock.seconds() - begun
         # The time stands for what no count shows: reads from a slow disk, and the
         # tombstones that the engine passes over.  Applying takes that time again.

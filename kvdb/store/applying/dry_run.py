@@ -1,9 +1,9 @@
 """
 Counts what a command would touch if it were applied now, before it is proposed.
 
-A dry run plans the command as applying it would (`kvdb.store.transactor`), and drops
-the plan.  So it takes the same branches, obeys the same limits, pauses in the same way,
-and reads nothing that applying the command would not read.
+A dry run plans a transaction as applying it would (`kvdb.store.transactor`), and drops
+the plan.  So it takes the same branches, obeys the same limits, and pauses in the same
+way.  Of a lease it counts the keys, and reads only a sample of their records.
 
 Rule: a dry run changes nothing.  The store may change at each pause and before the
 command is applied, so the counts are estimates.
@@ -12,6 +12,7 @@ command is applied, so the counts are estimates.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from attrs import define, evolve
@@ -24,11 +25,15 @@ from kvdb.store.engine.record_cache import RecordCache
 from kvdb.store.keyspace import Keyspace
 from kvdb.store.ranges.range_part import TIMED_BYTES
 from kvdb.store.transaction import Transaction
-from kvdb.store.transactor import Plan, plan_end_of_lease, plan_transaction
+from kvdb.store.transactor import Plan, plan_transaction
 
 MAX_SKIPPED_RECORDS: Final = 16_384
 """The most deleted records that a dry run passes over in a row before it gives up.  The
 engine cannot pause among them, and needs a few milliseconds for so many."""
+
+SAMPLED_KEYS: Final = 16
+"""A dry run reads the records of a lease's first so many keys, and then of one key in
+so many.  Reading all would add almost half to the time of ending the lease."""
 
 
 class _ImpatientBatch(WriteBatch):
@@ -79,13 +84,26 @@ def dry_run(keys: Keyspace, command: Command, version: int, tally: Tally) -> Wor
         case Delete(key=key):
             if record := keys.current(b"k" + key):
                 tally.keys, tally.size = 1, len(record)
-            return
-        case EndLease():
-            yield from plan_end_of_lease(keys, command, version, tally)
+        case EndLease(lease_id=lease_id):
+            for pair in tally.scan(partial(_sample, keys, lease_id), b""):
+                if pair is None:
+                    yield
         case Transaction():
             plan = yield from plan_transaction(keys, command, version, tally)
             if isinstance(plan, Plan):
                 _count_unscanned(plan, tally)
+
+
+def _sample(keys: Keyspace, lease_id: int, low: bytes) -> Iterator[Pair]:
+    """
+    Yield the keys of a lease from `low` on, each with its own record or with that of a
+    key shortly before it.
+    """
+    record = b""
+    for number, key in enumerate(keys.leases.keys_of(keys.batch, lease_id, low)):
+        if number < SAMPLED_KEYS or number % SAMPLED_KEYS == 0:
+            record = keys.batch.read(b"k" + key) or b""
+        yield key, record
 
 
 def _count_unscanned(plan: Plan, tally: Tally) -> None:

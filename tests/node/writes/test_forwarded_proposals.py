@@ -155,15 +155,15 @@ class ForwardedTests(SynchronousTestCase):
         self.assertEqual(self.batches, [[write(1).data]])
 
 
-def test_full_links_hold_proposals_in_order_for_half_of_their_time():
+def test_full_links_hold_proposals_in_order_for_most_of_their_time():
     forwarded, proposed = ForwardedProposals(10.0), []
     early, late = [write(1), write(2), change(), write(3)], [write(4)]
     forwarded.hold(0.0, 2, early)
     forwarded.hold(1.0, 3, late)
-    forwarded.offer(proposed.extend, 4.0, link_room=0)
+    forwarded.offer(proposed.extend, 7.0, link_room=0)
     assert not proposed
-    forwarded.offer(proposed.extend, 4.0, link_room=1)
+    forwarded.offer(proposed.extend, 7.0, link_room=1)
     assert len(proposed) == 1
-    forwarded.offer(proposed.extend, 5.0, link_room=0)
+    forwarded.offer(proposed.extend, 7.5, link_room=0)
     assert [one.data for one in proposed] == [one.data for one in early]
     assert forwarded.size_bytes == late[0].size
