@@ -12,7 +12,6 @@ command is applied, so the counts are estimates.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
 from typing import Final
 
 from attrs import define, evolve
@@ -85,7 +84,7 @@ def dry_run(keys: Keyspace, command: Command, version: int, tally: Tally) -> Wor
             if record := keys.current(b"k" + key):
                 tally.keys, tally.size = 1, len(record)
         case EndLease(lease_id=lease_id):
-            for pair in tally.scan(partial(_sample, keys, lease_id), b""):
+            for pair in tally.scan(lambda low: _sample(keys, lease_id, low), b""):
                 if pair is None:
                     yield
         case Transaction():
