@@ -43,7 +43,7 @@ from kvdb.offline.whole_log import catch_up, founding_store
 from kvdb.raft.messages import NO_NODE, Entry
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.engine.rescue_reader import RescueReader, StoreUnreadable
-from kvdb.store.engine.rocks import current_engine
+from kvdb.store.engine.rocks import ENGINE_NAME, current_engine
 from kvdb.store.pair_kinds import RECORDS, PairKind
 from kvdb.store.store import Store
 from kvdb.store.store_state import STATE_KEY
@@ -53,7 +53,6 @@ from kvdb.wal.log import WalIdentity, WriteAheadLog
 from kvdb.wal.salvage import SalvagedLog
 from kvdb.wal.segment import CorruptLog
 
-_ENGINE_NAME: Final = re.compile(r"engine-\d{8}")
 _INSTANCE: Final = re.compile(r"[0-9a-f]{16}\n")
 
 _PARTS_REMEDY: Final = (
@@ -243,7 +242,7 @@ def _rebuild(
 
 
 def _engine_names(directory: str) -> list[str]:
-    return sorted(filter(_ENGINE_NAME.fullmatch, os.listdir(f"{directory}/store")))
+    return sorted(filter(ENGINE_NAME.fullmatch, os.listdir(f"{directory}/store")))
 
 
 def _engine_path(directory: str, damage: list[str]) -> str:
