@@ -291,6 +291,21 @@ def test_an_old_revision_is_counted_from_the_changes_since(scanned, monkeypatch)
     assert len(scanned) < 500
 
 
+def test_counts_among_writes_share_the_first_scan_after_a_start(scanned, monkeypatch):
+    monkeypatch.setattr(key_index, "RECENT_CHANGES", 10)
+    engines, views = MemoryEngines(), []
+    fill(new_store(engines), range(10_000))
+    store = Store.open(engines)
+    for first in range(10_000, 10_100, 20):
+        views.append(store.open_range())
+        fill(store, range(first, first + 20))
+    scanned.clear()
+    next(views[0].count(ALL_KEYS))  # its caller gives up
+    counts = [count_of(view, ALL_KEYS) for view in views]
+    assert counts == [10_000, 10_020, 10_040, 10_060, 10_080]
+    assert len(scanned) < 1.1 * 10_000
+
+
 def test_a_store_with_data_is_not_read_until_somebody_asks():
     engines = MemoryEngines()
     apply_now(new_store(engines), Put(b"a", b"v"), 1, 0)
