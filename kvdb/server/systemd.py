@@ -51,6 +51,11 @@ def status_line(text: str) -> str:
     return f"STATUS={' '.join(text.splitlines())}"
 
 
+def extension_line(seconds: int) -> str:
+    """Return the notification that keeps a start from timing out for `seconds`."""
+    return f"EXTEND_TIMEOUT_USEC={seconds * 1_000_000}"
+
+
 def notify(state: str, environment: Mapping[str, str] = os.environ) -> bool:
     """
     Notify the service manager of this process, if there is one.
