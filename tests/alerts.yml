@@ -313,3 +313,18 @@ tests:
               summary: "a refuses requests or closes connections at the limit watches"
               description: "The manual's page on limits describes this limit, and what clients get beyond it. kvdbctl top shows the busiest clients."
       - {eval_time: 50m, alertname: KvdbRequestsRefused, exp_alerts: []}
+
+  - name: the store outgrows the free space
+    interval: 1m
+    input_series:
+      - {series: 'kvdb_disk_free_bytes{job="kvdb", instance="a"}', values: "6000000000x20 4000000000x60"}
+      - {series: 'kvdb_store_size_bytes{job="kvdb", instance="a"}', values: "5000000000x81"}
+    alert_rule_test:
+      - {eval_time: 40m, alertname: KvdbNoRoomForSnapshot, exp_alerts: []}
+      - eval_time: 60m
+        alertname: KvdbNoRoomForSnapshot
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvdb, instance: a}
+            exp_annotations:
+              summary: "a could not catch up after an absence"
+              description: "A member that has missed many writes builds a second store beside its own, and its disk has too little free space for that. Enlarge the disk."

@@ -74,6 +74,7 @@ def node_status(
         conditions=own.health.names(),
         memory_mib=own.settings.memory_mib,
         memory_source=own.settings.memory_source,
+        free_bytes=own.disk.free_bytes,
     )
 
 

@@ -486,6 +486,7 @@ def test_alarms(calm: LocalCluster, page: Any) -> None:
         status = answer.json()
         status["alarms"] = alarms
         status["warnings"] = ["<b>even</b> size"]
+        status["free_bytes"] = status["store_bytes"] - 1
         route.fulfill(response=answer, json=status)
 
     page.route("**/_/status", add)
@@ -493,6 +494,7 @@ def test_alarms(calm: LocalCluster, page: Any) -> None:
     see(page.locator("#headline"), "There are active alarms")
     see(page.locator("#alarms"), "AlarmNo space on the disk for x")
     see(page.locator("#alarms"), "Warning<b>even</b> size")
+    see(page.locator("#alarms"), "WarningThis member could not catch up")
     alarms.clear()
     see(event(page, "Alarm cleared:"), "no space on the disk")
     see(page.locator("#headline"), "All 3")

@@ -178,10 +178,18 @@ function showPulse(state, text) {
 
 let alarmsShown = "";
 
+/** A member catches up by building a second store, which may not fit on its disk. */
+function snapshotRoomNotes({ members = [], free_bytes: free, store_bytes: needed }) {
+  if (members.length < 2 || !Number.isFinite(free) || !(free < needed)) return [];
+  // Without figures, which would change with each poll and be announced again.
+  return [["warning", "this member could not catch up after an absence, because a snapshot needs as much"
+    + " free space as its store takes. Enlarge its disk"]];
+}
+
 function showAlarms(status) {
   const alarms = (status.alarms ?? []).map((text) => ["alarm", text]);
   const warnings = (status.warnings ?? []).map((text) => ["warning", text]);
-  const all = [...alarms, ...warnings];
+  const all = [...alarms, ...warnings, ...snapshotRoomNotes(status)];
   const text = JSON.stringify(all);
   if (text === alarmsShown) return;
   alarmsShown = text;

@@ -167,6 +167,11 @@ class DiskHealth:
             if space is not None:
                 yield directory, space
 
+    @property
+    def free_bytes(self) -> int | None:
+        """The free space under the store when it was last measured; None if unknown."""
+        return None if self._free == sys.maxsize else self._free
+
     def fullest(self) -> tuple[str, Space] | None:
         """
         The directory, of the log or the store, whose disk has the least free space,

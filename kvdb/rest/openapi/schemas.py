@@ -490,6 +490,7 @@ _STATUS: Final[dict[str, Json]] = {
             "memory_source": nullable(
                 string("`--memory`, `the machine`, or the cgroup file with that limit.")
             ),
+            "free_bytes": nullable(integer("The free space on the disk of the store.")),
             "free_member_id": nullable(integer("The lowest id that was never used.")),
         },
         {
