@@ -31,7 +31,8 @@ GARBAGE_CHECK_SECONDS: Final = 3.0
 """The interval at which a member checks how much deleted data its store holds."""
 
 QUIET_BYTES: Final = 2 << 20
-"""A member is quiet if it writes less to its store in `GARBAGE_CHECK_SECONDS`."""
+"""A member is quiet if it writes less to its store in `GARBAGE_CHECK_SECONDS`, and
+produces less garbage."""
 
 TOMBSTONE_BYTES: Final = 1 << 10
 """The bytes of garbage that a deleted key counts as.  Its tombstone is far smaller, but
@@ -67,6 +68,7 @@ class Garbage:
     _engine: Engine | None = None
     _next_check: float = 0.0
     _unflushed_bytes: int = 0  # at the last check
+    _checked_bytes: int = 0  # `_total_bytes` at the last check
     _flushed_keys: int = 0  # `Store.deleted_keys` at the last flush
     _flushed_records: int = 0  # `Store.swept_records` at the last flush
     _reclaimed_bytes: int = 0  # `_total_bytes` at the last reclaim
@@ -80,13 +82,16 @@ class Garbage:
             return
         self._next_check = now + GARBAGE_CHECK_SECONDS
         before, self._unflushed_bytes = self._unflushed_bytes, store.unflushed_bytes
+        checked, self._checked_bytes = self._checked_bytes, self._total_bytes()
         if store.engine is not self._engine:
             # A snapshot brings no garbage, and restarts the store's count of deletions.
             inherited = INHERITED_GARBAGE_BYTES if self._engine is None else 0
             self._reclaimed_bytes = max(0, store.discarded_bytes() - inherited)
             self._engine, self._flushed_keys, self._flushed_records = store.engine, 0, 0
             return  # it takes two checks to know whether the member is quiet
-        is_quiet = abs(self._unflushed_bytes - before) < QUIET_BYTES
+        # A long deletion is flushed at every check, so only its garbage shows it.
+        work = max(abs(self._unflushed_bytes - before), self._checked_bytes - checked)
+        is_quiet = work < QUIET_BYTES
         if (
             store.deleted_keys - self._flushed_keys >= FLUSHED_TOMBSTONES
             or store.swept_records - self._flushed_records >= FLUSHED_SWEPT_RECORDS
@@ -94,7 +99,7 @@ class Garbage:
             self.is_flush_due = True
         if is_quiet and store.is_swept:
             least = max(store.size_bytes // GARBAGE, MIN_GARBAGE_BYTES)
-            if self._total_bytes() - self._reclaimed_bytes > least:
+            if self._checked_bytes - self._reclaimed_bytes > least:
                 self.is_reclaim_due = True
 
     def note_flush(self) -> None:

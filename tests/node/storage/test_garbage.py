@@ -47,6 +47,18 @@ def test_a_busy_member_waits_until_it_is_quiet(cluster, reclaims, monkeypatch):
     assert reclaims == [True]
 
 
+def test_a_member_that_keeps_deleting_is_not_quiet(cluster, reclaims, monkeypatch):
+    monkeypatch.setattr(garbage, "TOMBSTONE_BYTES", 1 << 20)
+    node = cluster.leader()
+    for _ in range(20):
+        cluster.put(node, b"k", b"")
+        cluster.result(node.write(Delete(b"k")))
+        cluster.run(1)
+    assert reclaims == []
+    cluster.run(10)
+    assert reclaims == [True]
+
+
 def test_a_large_store_is_not_rewritten_for_little(cluster, reclaims, monkeypatch):
     monkeypatch.setattr(MemoryEngine, "size_bytes", 100 << 20)
     discard(cluster, 4, 1 << 20)
