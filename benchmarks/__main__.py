@@ -33,6 +33,7 @@ from benchmarks.goals import clear_losses, goals
 from benchmarks.goload import Goload
 from benchmarks.http_costs import http_costs
 from benchmarks.idle.suite import idle
+from benchmarks.large.suite import large
 from benchmarks.load import MAX_KEYS, Skew
 from benchmarks.machine import machine, warnings
 from benchmarks.process import Failed
@@ -63,6 +64,7 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "idle": idle,
     "flood": flood,
     "slow": slow,
+    "large": large,
 }
 
 _GOALS: Final[dict[str, object]] = {
@@ -98,7 +100,10 @@ PRESETS: Final[dict[str, dict[str, object]]] = {
         "systems": ("kvdb", "etcd-http", "kvdb-grpc", "etcd-grpc"),
         "repetitions": 3,
     },
-    "all": {"suites": SUITES, "systems": tuple(SYSTEMS)},
+    "all": {
+        "suites": tuple(suite for suite in SUITES if suite != "large"),
+        "systems": tuple(SYSTEMS),
+    },
 }
 """The settings that `--preset` selects; see docs/internals/benchmarks.md."""
 
@@ -124,6 +129,7 @@ QUICK: Final[dict[str, object]] = {
     "flood_seconds": 3,
     "cells": ("sync-0.1s", "link-100mbit"),
     "slow_seconds": 1,
+    "large_keys": 10_000,
 }
 
 FILE_COLUMNS: Final = 160
@@ -200,8 +206,8 @@ def parse(arguments: list[str] | None) -> Settings:
         "--preset",
         choices=PRESETS,
         help="goals (the default): the suites that have goals; performance: the figures"
-        " of the performance page; all (the default with --suites): every suite and"
-        " system, with longer measurements",
+        " of the performance page; all (the default with --suites): every system, and"
+        " every suite but large, with longer measurements",
     )
     add(
         "--baseline",
@@ -270,6 +276,8 @@ def parse(arguments: list[str] | None) -> Settings:
     )
     add("--slow-seconds", type=_number, help="of the load in the suite slow")
     add("--clusters-at-once", type=_number, help="in the suite slow")
+    add("--large-keys", type=_number, help="in the suite large; 10000000 by default")
+    add("--large-value-bytes", type=_number, help="in the suite large; 1000 by default")
     add("--seed", type=_whole)
     add(
         "--data-dir",

@@ -17,6 +17,9 @@ from attrs import frozen
 from benchmarks import counts, footprint, http_costs, python_client
 from benchmarks.cliffs import pieces
 from benchmarks.idle import suite as idle
+from benchmarks.large import suite as large
+from benchmarks.large.cluster import MEMORY_MIB
+from benchmarks.large.steps import STEPS
 from benchmarks.load import Kind, Load
 from benchmarks.rounds import (
     Measurement,
@@ -64,6 +67,12 @@ FLOOD_RECOVERY_SECONDS: Final = 5
 
 FLOOD_SUCCESS_PERCENT: Final = 33
 """The least rate of successful puts during a flood, as a percentage of the capacity."""
+
+LARGE_GROWTH: Final = 15
+"""The most by which the CPU time of a step grows with ten times the data."""
+
+LARGE_PUT_SECONDS: Final = 1.0
+"""The longest put of another client during the steps of the suite large."""
 
 CLEAR_LOSS_OF_LOAD: Final = 0.85
 """A load is clearly slower than in the baseline if it is below this share of its rate
@@ -113,6 +122,7 @@ def goals(results: Results, settings: Settings) -> list[Goal]:
         *_idle(results, settings),
         *_floods(results),
         *_failures(results, settings),
+        *_large(results, settings),
     ]
 
 
@@ -282,3 +292,29 @@ def _failures(results: Results, settings: Settings) -> Iterator[Goal]:
 
 def _quotient(dividend: float | None, divisor: float | None) -> float | None:
     return dividend / divisor if dividend is not None and divisor else None
+
+
+def _large(results: Results, settings: Settings) -> Iterator[Goal]:
+    if large.SUITE not in settings.suites:
+        return
+    columns = [large.column(data) for data in large.sizes(settings)]
+
+    def figures(*rows: str) -> list[float]:
+        """The figures of `rows` at both sizes, or none if one is missing."""
+        found = [median_cost(results.costs, name, r) for r in rows for name in columns]
+        return [] if None in found else [value or 0 for value in found]
+
+    for step in (large.START, *STEPS):
+        tenth, whole = figures(f"{step}: {large.CPU}") or (0, 0)
+        what = f"large: {step}: growth of the CPU time"
+        yield Goal(what, whole / tenth if tenth else None, LARGE_GROWTH, True)
+    for what, rows, bound in (
+        ("MiB of memory", [f"{step}: {large.MEMORY}" for step in STEPS], MEMORY_MIB),
+        (
+            "seconds of the longest put",
+            [f"{step}: {large.LONGEST_PUT}" for step in STEPS],
+            LARGE_PUT_SECONDS,
+        ),
+        *((r, [r], 0) for r in (large.FAILED_PUTS, large.LOST_LEASES, large.ELECTIONS)),
+    ):
+        yield Goal(f"large: {what}", max(figures(*rows), default=None), bound, True)

@@ -16,7 +16,7 @@ from benchmarks.slow.cells import CELLS
 SUITES: Final = (
     *("tls", "tls-open", "small-pages", "http", "renewals", "counts", "http-costs"),
     *("client", "failover", "memory", "scale", "cliffs", "recipes", "idle", "flood"),
-    "slow",
+    *("slow", "large"),
 )
 """In the order in which they run."""
 
@@ -52,6 +52,8 @@ class Settings:
     @ivar cells: the names of the cells of the suite slow.
     @ivar slow_seconds: the duration of the load in the suite slow.
     @ivar clusters_at_once: how many clusters the suite slow measures at the same time.
+    @ivar large_keys: the number of keys in the suite large.
+    @ivar large_value_bytes: the size of their values.
     @ivar baseline: the virtual environment of another installation of kvdb, which is
         measured in the same rounds; None for no such comparison.
     @ivar data_directory: a directory on the disk to measure.
@@ -88,6 +90,8 @@ class Settings:
     cells: tuple[str, ...] = tuple(CELLS)
     slow_seconds: int = 60
     clusters_at_once: int = 6
+    large_keys: int = 10_000_000
+    large_value_bytes: int = 1000
     seed: int = 1
     baseline: Path | None = None
     data_directory: Path

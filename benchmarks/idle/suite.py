@@ -86,11 +86,11 @@ def _measure(
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(run.serving(kind, tls=is_secured))
         assert isinstance(cluster, HttpCluster), kind
-        fleet = _fleet(cluster, size)
+        fleet = fleet_of(cluster, size)
         for process in fleet:
             stack.callback(process.kill)
             process.start()
-        _report(fleet)
+        report_of(fleet)
         time.sleep(TTL_SECONDS / 2 if size else 0)  # first renewals are not typical
         os.sync()  # or earlier writes would count
         # Reading the metrics takes the members' time, so it is not in their window.
@@ -100,7 +100,7 @@ def _measure(
         cpu = _cpu_seconds(cluster) - cpu
         grown = {k: v - counts[k] for k, v in _counts(cluster, fleet).items()}
         minutes = (time.monotonic() - counted_at) / 60
-        if lost := _report(fleet)[0]:
+        if lost := report_of(fleet)[0]:
             raise Failed(f"the idle fleet has lost {lost} leases")
         yield CPU, 100 * cpu / seconds
         yield SYNCS, grown[SYNCS] / cluster.size / minutes
@@ -112,7 +112,7 @@ def _measure(
             yield "calm after a freeze", _recovery_seconds(cluster, fleet, size)
 
 
-def _fleet(cluster: HttpCluster, size: int) -> list[Process]:
+def fleet_of(cluster: HttpCluster, size: int) -> list[Process]:
     """Prepare the cluster, and return the fleet's processes without starting them."""
     options = ["-address", ",".join(member.address for member in cluster.members)]
     options += ["-prefix", PREFIX, "-ttl", str(TTL_SECONDS)]
@@ -138,7 +138,7 @@ def _fleet(cluster: HttpCluster, size: int) -> list[Process]:
     ]
 
 
-def _report(fleet: Sequence[Process]) -> tuple[int, int]:
+def report_of(fleet: Sequence[Process]) -> tuple[int, int]:
     """Return the fleet's lost leases, and its requests that no metric counts."""
     lost = requests = 0
     for process in fleet:
@@ -159,7 +159,7 @@ def _cpu_seconds(cluster: HttpCluster) -> float:
 
 def _counts(cluster: HttpCluster, fleet: Sequence[Process]) -> dict[str, float]:
     """Return the syncs, requests and written bytes of all members so far."""
-    counts = {SYNCS: 0.0, REQUESTS: float(_report(fleet)[1])}
+    counts = {SYNCS: 0.0, REQUESTS: float(report_of(fleet)[1])}
     store = "kvdb" if isinstance(cluster, Kvdb) else "etcd"
     login = {"Authorization": f"Bearer root.{accounts.PASSWORD}"}
     for member in cluster.members:
@@ -201,7 +201,7 @@ def _recovery_seconds(
         lost = 0
         while time.monotonic() < calm_since + 2 * TTL_SECONDS:
             time.sleep(1)
-            before, lost = lost, _report(fleet)[0]
+            before, lost = lost, report_of(fleet)[0]
             if lost > before or client.count(PREFIX) != 2 * size:
                 calm_since = time.monotonic()
             if calm_since > returned + RECOVERY_SECONDS:

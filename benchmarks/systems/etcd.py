@@ -12,7 +12,7 @@ from functools import cache
 from pathlib import Path
 from typing import ClassVar, Final
 
-from attrs import define
+from attrs import define, field
 
 from benchmarks import dialect
 from benchmarks.dialect import Dialect, Request
@@ -49,6 +49,7 @@ class EtcdHttp(HttpCluster):
 
     name: ClassVar[str] = "etcd-http"
     dialect: ClassVar[Dialect] = dialect.EtcdGateway()
+    quota_bytes: int = field(default=QUOTA_BYTES, kw_only=True)
 
     @classmethod
     def server_absence(cls) -> str | None:
@@ -79,7 +80,7 @@ class EtcdHttp(HttpCluster):
             command += ["--initial-advertise-peer-urls", peer]
             command += ["--initial-cluster", cluster]
             command += ["--initial-cluster-state", "new"]
-            command += ["--quota-backend-bytes", str(QUOTA_BYTES)]
+            command += ["--quota-backend-bytes", str(self.quota_bytes)]
             command += self.tls_options()
             process = Process(
                 f"etcd member {number}",

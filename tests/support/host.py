@@ -32,7 +32,12 @@ class Failed(AssertionError):
     """An operation failed; the message is one line."""
 
 
-def until(condition: Callable[[], T], what: str, seconds: float = PATIENCE) -> T:
+def until(
+    condition: Callable[[], T],
+    what: str,
+    seconds: float = PATIENCE,
+    poll_seconds: float = POLL_SECONDS,
+) -> T:
     """
     Wait until `condition` returns a true value, and return it.
 
@@ -45,7 +50,7 @@ def until(condition: Callable[[], T], what: str, seconds: float = PATIENCE) -> T
             return value
         if time.monotonic() > deadline:
             raise Failed(f"{what}: not within {seconds:g} s")
-        time.sleep(POLL_SECONDS)
+        time.sleep(poll_seconds)
 
 
 def free_ports(count: int) -> list[int]:
