@@ -1,6 +1,6 @@
 // The view of keys: a tree below a prefix, updated by a watch.
 
-import { askJSON, events, onCredentials, Problem } from "./api.js";
+import { askCounted, events, onCredentials, Problem } from "./api.js";
 import { field, fromText, percent, readable, toBinary, unpercent } from "./bytes.js";
 import { Detail } from "./detail.js";
 import { capital } from "./dialogs.js";
@@ -25,6 +25,8 @@ const MAX_CHAIN = 3; // prefixes that are opened together, as each is the only o
 
 const MAX_ORDERED = 1000; // entries on a page that is ordered by creation, since the member lists only by name
 const MAX_WITH_VALUES = 4; // responses for one page that have values; further ones have keys only
+
+const STILL_COUNTING = "The member is still counting the keys. After its start, that can take minutes in a large store.";
 
 const isPage = (told) => Number.isInteger(told.revision) && Array.isArray(told.keys) && Array.isArray(told.prefixes);
 
@@ -71,6 +73,7 @@ export class Keys {
   #retrying = 0; // the timer that loads a page again
   #said = -Infinity; // when a change was last shown
   #flash = new Set();
+  #counting = new Set(); // the requests for which the member is still counting
   #search = new Search(address);
   #wanted = null; // the text to search for once all keys are open
   #sizes = new Sizes({
@@ -148,6 +151,7 @@ export class Keys {
     this.#inside = true;
     if (prefix !== this.#prefix) {
       this.#prefix = prefix;
+      for (const level of this.#tree.levels) level.loading?.abort();
       this.#tree = new Tree(prefix);
       this.#render();
     }
@@ -299,7 +303,7 @@ export class Keys {
       const query = [`prefix=${percent(level.prefix)}`, "delimiter=%2F", `limit=${left}`];
       if (page.next !== null) query.push(`start=${percent(page.next)}`);
       if (asked >= MAX_WITH_VALUES) query.push("keys_only=true");
-      const get = (...more) => askJSON(readPath("_/kv?" + [...query, ...more].join("&")), isPage, { signal });
+      const get = (...more) => this.#askPart(readPath("_/kv?" + [...query, ...more].join("&")), signal);
       const part = !asked ? await get()
         : await get(`revision=${page.revision}`).catch((error) => (error.status === 410 ? get() : Promise.reject(error)));
       page.revision ??= part.revision;
@@ -311,6 +315,22 @@ export class Keys {
       if (next === null) break;
     }
     return page;
+  }
+
+  /** One response for a page, with a note above the tree while the member counts its keys. */
+  async #askPart(path, signal) {
+    const showNote = () => say(byId("list-counting"), this.#counting.size ? STILL_COUNTING : "");
+    const counting = () => {
+      hideProblem(byId("list-problem")); // of an earlier attempt, such as one during the member's restart
+      this.#counting.add(counting);
+      showNote();
+    };
+    try {
+      return await askCounted(path, isPage, { signal, counting });
+    } finally {
+      this.#counting.delete(counting);
+      showNote();
+    }
   }
 
   #take(level, page) {
