@@ -4,7 +4,7 @@ A node's status, with its alarms and warnings.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from attrs import evolve, frozen
 
@@ -36,6 +36,7 @@ class StatusSources:
     health: Health
     disk: DiskHealth
     gate: WriteGate
+    snapshot_bytes: Callable[[int], int | None]
 
 
 def node_status(
@@ -114,6 +115,7 @@ def _member_status(
         connected=None if is_own else member.id in reports.connected(),
         started=bool(is_own or member.name or member.instance_id or match or found),
         replica=member.replica,
+        snapshot_bytes=own.snapshot_bytes(member.id),
     )
     if found is None:
         return status

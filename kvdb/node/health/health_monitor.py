@@ -76,6 +76,7 @@ class HealthMonitor(RaftObserver):
     @ivar refused_by: returns the ids of the members that refuse this one because they
         know it by an earlier data directory.
     @ivar why_held_back: returns why this member does not found a cluster, or None.
+    @ivar snapshot_progress: describes the snapshot that is arriving, or returns None.
     """
 
     clock: IReactorTime
@@ -90,6 +91,7 @@ class HealthMonitor(RaftObserver):
     data: LogAndStore
     is_leaving: Callable[[], bool]
     caught_up: Callable[[], None]
+    snapshot_progress: Callable[[], str | None]
     has_caught_up: bool = field(default=False, init=False)
     _committed_at_start: int = field(init=False)
     _replay_until: int = field(init=False)
@@ -221,8 +223,10 @@ class HealthMonitor(RaftObserver):
         if self._is_behind():
             yield (
                 Condition.BEHIND,
-                "this member does not keep up with the cluster: it ends watches, and"
-                " refuses linearizable reads and backups, until it does",
+                self._with_progress(
+                    "this member does not keep up with the cluster: it ends watches,"
+                    " and refuses linearizable reads and backups, until it does"
+                ),
             )
         yield from self._conditions_of_data()
 
@@ -235,17 +239,26 @@ class HealthMonitor(RaftObserver):
                 f"this member is replaying its log: {left} entries are left",
             )
         elif not store.applied_index:
-            yield Condition.REPLAYING, "this member has joined, and has no data yet"
+            yield (
+                Condition.REPLAYING,
+                self._with_progress("this member has joined, and has no data yet"),
+            )
         # A restored store is at the same index, but has a later revision.
         elif (
             store.applied_index == BOOTSTRAP_INDEX and store.revision <= FIRST_REVISION
         ):
             yield (
                 Condition.REPLAYING,
-                "this member's data directory is new, and it has no data from a leader"
-                " yet",
+                self._with_progress(
+                    "this member's data directory is new, and it has no data from a"
+                    " leader yet"
+                ),
             )
         yield Condition.CATCHING_UP, "this member has not caught up since its start"
+
+    def _with_progress(self, text: str) -> str:
+        progress = self.snapshot_progress()
+        return text if progress is None else f"{text}; it is {progress}"
 
     def _conditions_of_disk(self) -> Iterator[tuple[Condition, str]]:
         if full := self.writer.full or self.disk.full:

@@ -428,6 +428,12 @@ _MEMBERS: Final[dict[str, Json]] = {
                     "The entries by which it is behind, which only the leader knows."
                 )
             ),
+            "snapshot_bytes": nullable(
+                integer(
+                    "The bytes so far of a snapshot that it is receiving, which only"
+                    " the leader and the member itself know."
+                )
+            ),
             "client_url": nullable(string("The URL at which it serves clients.")),
             "term": nullable(_TERM),
             "last_index": nullable(integer("The index of the last log entry.")),
