@@ -589,3 +589,17 @@ def test_a_member_without_metrics(calm: LocalCluster, page: Any) -> None:
     see(page.locator("#charts-note"), "this member's metrics are not available")
     expect(page.locator("#chart-keys")).to_be_visible(timeout=PATIENCE_MS)
     expect(page.locator("#chart-commit")).not_to_be_visible()
+
+
+def test_the_progress_of_a_snapshot(calm: LocalCluster, page: Any) -> None:
+    def add(route: Any) -> None:
+        answer = route.fetch()
+        status = answer.json()
+        del status["members"][0]["snapshot_bytes"]  # as from release 0.10.0
+        status["members"][2]["snapshot_bytes"] = 120 << 20
+        route.fulfill(response=answer, json=status)
+
+    page.route("**/_/status", add)
+    page.goto(calm.nodes[1].url + "/_/ui/")
+    see(page.locator("#members tr").nth(2), "receiving a snapshot: 120 MiB so far")
+    assert page.locator("#members tr", has_text="snapshot").count() == 1

@@ -25,6 +25,7 @@ from kvdb.client.model import Member
 from kvdb.common.api_limits import MAX_MEMBER_ID
 from kvdb.common.escaping import shell_word
 from kvdb.store.membership.peer_urls import SCHEMES, read_url, url_problem
+from kvdb.store.snapshots.progress import PROGRESS_SECONDS, progress_text
 
 if TYPE_CHECKING:
     from kvdb.cli.cluster.recorded_machines import RecordedMachines
@@ -60,6 +61,14 @@ async def list_members(session: Session) -> None:
 def role_text(one: Member) -> str:
     """Return a member's role for a table, in which a `learner` is always joining."""
     return "replica" if one.replica else one.role
+
+
+def snapshot_text(one: Member, members: Sequence[Member]) -> str | None:
+    """Describe the snapshot that `one` of `members` is receiving; None without one."""
+    if one.snapshot_bytes is None:
+        return None
+    size = next((m.store_bytes for m in members if m.role == "leader"), None)
+    return progress_text(one.snapshot_bytes, size)
 
 
 def with_priorities(
@@ -325,8 +334,12 @@ async def _await_voter(session: Session, node: int, wait: float) -> Member | Non
     is_promoted = False
     with _Lag(session) as shown:
         while True:
-            found = await _find(session, node)
-            if found.replica and found.connected is not False and not is_promoted:
+            members = await session.client.members(of_leader=True)
+            found = _among(members, node)
+            snapshot = snapshot_text(found, members)
+            # A promotion would wait in vain during a snapshot, and hide its progress.
+            can_promote = found.connected is not False and snapshot is None
+            if found.replica and can_promote and not is_promoted:
                 is_promoted = await _try_promotion(session, node)
                 found = await _find(session, node)
             if found.role != "learner":
@@ -334,13 +347,16 @@ async def _await_voter(session: Session, node: int, wait: float) -> Member | Non
             if told != _awaited(found) and not session.as_json:
                 told = _awaited(found)
                 session.note(told)
-            if found.connected is not False:
+            if snapshot is not None:
+                shown.tell_snapshot(snapshot)
+            elif found.connected is not False:
                 shown.tell(found.lag)
             if clock.seconds() >= deadline:
                 far = "" if found.lag is None else f", {found.lag} entries behind"
-                session.note(
-                    f"member {node} is still a learner{far}: check that it runs"
-                )
+                rest = f"{far}: check that it runs"
+                if snapshot is not None:
+                    rest = f", and is {snapshot}.  Repeat this command to wait longer"
+                session.note(f"member {node} is still a learner{rest}")
                 return None
             await session.sleep(MEMBER_POLL_SECONDS)
 
@@ -369,7 +385,11 @@ def _awaited(learner: Member) -> str:
 
 
 async def _find(session: Session, node: int) -> Member:
-    for one in await session.client.members(of_leader=True):
+    return _among(await session.client.members(of_leader=True), node)
+
+
+def _among(members: Sequence[Member], node: int) -> Member:
+    for one in members:
         if one.id == node:
             return one
     raise NotFound(
@@ -378,7 +398,7 @@ async def _find(session: Session, node: int) -> Member:
 
 
 class _Lag:
-    """Shows the lag of a learner: a progress bar on a terminal, otherwise lines."""
+    """Shows how a learner catches up: a progress bar on a terminal, otherwise lines."""
 
     def __init__(self, session: Session) -> None:
         from rich.progress import BarColumn, Progress, TextColumn
@@ -386,11 +406,12 @@ class _Lag:
         self._session = session
         self._most = 0
         self._told: int | None = None
+        self._next_snapshot_line = 0.0
         console = session.console
         self._bar = Progress(
             TextColumn("catching up"),
             BarColumn(),
-            TextColumn("{task.fields[lag]} entries behind"),
+            TextColumn("{task.description}"),
             console=console,
             disable=not console.is_terminal,
             transient=True,
@@ -415,10 +436,22 @@ class _Lag:
                 self._session.note(f"catching up: {lag} entries behind")
             self._told = lag
             return
+        self._draw(f"{lag} entries behind", self._most - lag)
+
+    def tell_snapshot(self, progress: str) -> None:
+        """Show the progress of the snapshot that the learner is receiving."""
+        now = self._session.reactor.seconds()
+        if self._moves:
+            self._draw(progress, 0)
+        elif now >= self._next_snapshot_line and not self._session.as_json:
+            self._next_snapshot_line = now + PROGRESS_SECONDS
+            self._session.note(progress)
+
+    def _draw(self, text: str, done: int) -> None:
         if self._task is None:
-            self._task = self._bar.add_task("", total=1, lag=lag)
-        done = self._most - lag
-        self._bar.update(self._task, total=self._most or 1, completed=done, lag=lag)
+            self._task = self._bar.add_task(text, total=1)
+        total = self._most or 1
+        self._bar.update(self._task, description=text, total=total, completed=done)
 
 
 def _yes_no(flag: bool | None) -> str | None:

@@ -82,6 +82,7 @@ export function picture(status, before = null) {
       page: member.client_url ? safeAddress(member.client_url) : null,
       version: own ? status.version : member.version ?? null,
       storeBytes: own ? status.store_bytes : number(member.store_bytes),
+      snapshotBytes: number(member.snapshot_bytes),
     };
   });
   const links = [];

@@ -81,7 +81,8 @@ class Row {
     mark(this.bar, "aria-valuemax", seen.last);
     mark(this.bar, "aria-valuenow", held ?? 0);
     const told = [];
-    if (member.match !== null && member.match === member.applied) told.push(`${count(member.match)}, all applied`);
+    if (member.snapshotBytes !== null) told.push(`receiving a snapshot: ${bytes(member.snapshotBytes)} so far`);
+    else if (member.match !== null && member.match === member.applied) told.push(`${count(member.match)}, all applied`);
     else {
       if (member.match !== null) told.push(`holds ${count(member.match)}`);
       if (member.applied !== null) told.push(`applied ${count(member.applied)}`);

@@ -8,6 +8,8 @@ import pytest
 from attrs import evolve
 
 from kvdb.deploy import rotation
+from kvdb.deploy.apply import rollout as rollout_module
+from kvdb.deploy.apply.members import Members
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.machine_users import needed_users
 from tests.deploy.apply.site import PowerCut
@@ -111,6 +113,37 @@ def test_a_start_that_outlasts_the_wait_stops_the_run_but_not_the_member(site):
     site.apply("first")
     assert [release for release, _ in site.running()] == ["first"] * 3
     assert site.fewest == 2
+
+
+@pytest.mark.parametrize("wait", [0, 60])
+def test_the_wait_for_a_member_shows_its_snapshot(site, monkeypatch, wait):
+    leader, _, joiner = HOSTS
+    listed, is_healthy, reports = Members.listed, Members.is_healthy, []
+    text = "receiving a snapshot: 7 MiB so far (store: 500 MiB compressed)"
+
+    def with_snapshot(self, hosts):
+        members = listed(self, hosts)
+        if hosts == [leader]:
+            members[0]["store_bytes"] = 500 << 20
+            members[2]["snapshot_bytes"] = 7 << 20
+        return members
+
+    def is_healthy_once_reported(self, host):
+        is_reported = f"{joiner} is {text}" in reports
+        return is_healthy(self, host) and (host != joiner or is_reported)
+
+    monkeypatch.setattr(site, "step", reports.append)
+    rollout = site.rollout(wait=wait)
+    rollout.plan()
+    monkeypatch.setattr(rollout_module, "PROGRESS_SECONDS", 0)
+    monkeypatch.setattr(Members, "listed", with_snapshot)
+    monkeypatch.setattr(Members, "is_healthy", is_healthy_once_reported)
+    if wait:
+        rollout.execute(allow_outage=False)
+        assert f"{joiner} is {text}" in reports
+    else:
+        with pytest.raises(DeployError, match=re.escape(f"is still {text}")):
+            rollout.execute(allow_outage=False)
 
 
 def test_a_death_after_a_mere_restart_undoes_no_earlier_change(site):
