@@ -1,4 +1,4 @@
-"""The progress of a snapshot, as its sender and its receiver show it."""
+"""A snapshot in transit: its progress, and a change of leader."""
 
 from unittest.mock import Mock
 
@@ -7,6 +7,8 @@ from twisted.internet.defer import Deferred
 
 from kvdb.health import Ability
 from kvdb.node.storage import snapshots
+from kvdb.peer.snapshots import SnapshotRefused
+from kvdb.raft.messages import Message, MessageType
 from kvdb.store.snapshots.progress import PROGRESS_SECONDS
 from tests.node.cluster import Cluster, Wire, url
 
@@ -17,8 +19,9 @@ def shown_by(node):
     return {one.id: one.snapshot_bytes for one in node.status().members}
 
 
-@pytest.mark.parametrize("arrives", [True, False])
-def test_both_ends_show_the_progress_until_the_transfer_ends(monkeypatch, arrives):
+@pytest.fixture
+def transfer(monkeypatch):
+    """A cluster whose leader has offered its snapshot to member 2, and that offer."""
     offers, done = [], Deferred()
 
     def hold(wire, to, message, chunks):
@@ -26,7 +29,6 @@ def test_both_ends_show_the_progress_until_the_transfer_ends(monkeypatch, arrive
         return done
 
     monkeypatch.setattr(Wire, "send_snapshot", hold)
-    monkeypatch.setattr(snapshots, "log", log := Mock())
     cluster = Cluster(1, snapshot_count=5, catch_up_entries=1)
     leader = cluster.leader()
     for number in range(20):
@@ -35,7 +37,28 @@ def test_both_ends_show_the_progress_until_the_transfer_ends(monkeypatch, arrive
     cluster.add(2).start()
     cluster.result(leader.add_member(2, url(2)))
     cluster.run(1)
-    [(message, chunks)], joiner = offers, cluster.node(2)
+    [(message, chunks)] = offers
+    return cluster, message, chunks, done
+
+
+def test_a_transfer_ends_with_the_term_of_its_sender(transfer):
+    cluster, message, chunks, _ = transfer
+    joiner = cluster.node(2)
+    sink = joiner.snapshots.begin(message)
+    sink.chunk(next(chunks))
+    joiner.snapshots.receive([Message(MessageType.HEARTBEAT, 2, 1, message.term + 1)])
+    with pytest.raises(SnapshotRefused, match="term"):
+        sink.chunk(next(chunks))
+    sink.abort()
+
+
+@pytest.mark.parametrize("arrives", [True, False])
+def test_both_ends_show_the_progress_until_the_transfer_ends(
+    transfer, monkeypatch, arrives
+):
+    monkeypatch.setattr(snapshots, "log", log := Mock())
+    cluster, message, chunks, done = transfer
+    leader, joiner = cluster.leader(), cluster.node(2)
     before = joiner.status()
 
     sink, size = joiner.snapshots.begin(message), 0
