@@ -319,6 +319,10 @@ tests:
     input_series:
       - {series: 'kvdb_disk_free_bytes{job="kvdb", instance="a"}', values: "6000000000x20 4000000000x60"}
       - {series: 'kvdb_store_size_bytes{job="kvdb", instance="a"}', values: "5000000000x81"}
+      # This member has filled its free space with the snapshot that it is receiving.
+      - {series: 'kvdb_disk_free_bytes{job="kvdb", instance="b"}', values: "4000000000x81"}
+      - {series: 'kvdb_store_size_bytes{job="kvdb", instance="b"}', values: "5000000000x81"}
+      - {series: 'kvdb_snapshots_receiving{job="kvdb", instance="b"}', values: "1x81"}
     alert_rule_test:
       - {eval_time: 40m, alertname: KvdbNoRoomForSnapshot, exp_alerts: []}
       - eval_time: 60m

@@ -179,8 +179,10 @@ function showPulse(state, text) {
 let alarmsShown = "";
 
 /** A member catches up by building a second store, which may not fit on its disk. */
-function snapshotRoomNotes({ members = [], free_bytes: free, store_bytes: needed }) {
+function snapshotRoomNotes({ id, members = [], free_bytes: free, store_bytes: needed }) {
   if (members.length < 2 || !Number.isFinite(free) || !(free < needed)) return [];
+  // While a snapshot arrives, the second store already takes a part of the free space.
+  if (members.some((one) => one.id === id && Number.isFinite(one.snapshot_bytes))) return [];
   // Without figures, which would change with each poll and be announced again.
   return [["warning", "this member could not catch up after an absence, because a snapshot needs as much"
     + " free space as its store takes. Enlarge its disk"]];
