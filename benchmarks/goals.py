@@ -71,6 +71,9 @@ FLOOD_SUCCESS_PERCENT: Final = 33
 LARGE_GROWTH: Final = 15
 """The most by which the CPU time of a step grows with ten times the data."""
 
+LEAST_CPU_SECONDS: Final = 0.05
+"""A shorter step counts as this long, because its CPU time is mostly other clients'."""
+
 LARGE_PUT_SECONDS: Final = 1.0
 """The longest put of another client during the steps of the suite large."""
 
@@ -304,12 +307,14 @@ def _large(results: Results, settings: Settings) -> Iterator[Goal]:
         found = [median_cost(results.costs, name, r) for r in rows for name in columns]
         return [] if None in found else [value or 0 for value in found]
 
-    for step in (large.START, *STEPS):
-        tenth, whole = figures(f"{step}: {large.CPU}") or (0, 0)
+    steps = (large.START, *STEPS)
+    for step in steps:
+        found = figures(f"{step}: {large.CPU}")
+        growth = found[1] / max(found[0], LEAST_CPU_SECONDS) if found else None
         what = f"large: {step}: growth of the CPU time"
-        yield Goal(what, whole / tenth if tenth else None, LARGE_GROWTH, True)
+        yield Goal(what, growth, LARGE_GROWTH, True)
     for what, rows, bound in (
-        ("MiB of memory", [f"{step}: {large.MEMORY}" for step in STEPS], MEMORY_MIB),
+        ("MiB of memory", [f"{step}: {large.MEMORY}" for step in steps], MEMORY_MIB),
         (
             "seconds of the longest put",
             [f"{step}: {large.LONGEST_PUT}" for step in STEPS],

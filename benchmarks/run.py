@@ -51,8 +51,8 @@ class Run:
     def look_around(self) -> None:
         """Find the systems that can be measured, and report why others cannot."""
         self.progress.say("looking for systems, and building clients")
-        # The suite slow has its own client, and needs neither wrk nor Go.
-        needs_clients = self.settings.suites != (cells.SUITE,)
+        # These suites have their own clients, and need neither wrk nor Go.
+        needs_clients = bool(set(self.settings.suites) - {cells.SUITE, "large"})
         for name in self.settings.systems:
             absence = SYSTEMS[name].server_absence()
             if absence is None and needs_clients:

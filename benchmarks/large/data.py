@@ -5,6 +5,7 @@ without a cluster, and a restored one is compared without keeping a copy.
 
 from __future__ import annotations
 
+import base64
 import random
 from collections.abc import Iterator
 from itertools import islice, zip_longest
@@ -23,6 +24,11 @@ from kvdb.store.engine.base import Pair
 
 PREFIX: Final = "/app/data/"
 FIRST_FIFTH: Final = f"{PREFIX}0/"
+RANGE_OF_ALL: Final = {
+    "key": base64.b64encode(PREFIX.encode()).decode(),
+    "range_end": base64.b64encode(PREFIX[:-1].encode() + b"0").decode(),
+}
+"""The keys under `PREFIX`, as etcd's JSON API names them."""
 
 NOISE_BYTES: Final = 8 << 20
 """Values are cut from so many random bytes, which is far more than any compressed block

@@ -4,6 +4,7 @@ Compares the start of one member of kvdb with that of etcd, which has the same k
 
 from __future__ import annotations
 
+import json
 import signal
 import time
 from itertools import islice
@@ -12,8 +13,9 @@ from typing import Final
 import grpc
 from attrs import frozen
 
+from benchmarks.dialect import Request, ask
 from benchmarks.large.cluster import STEP_SECONDS
-from benchmarks.large.data import Data
+from benchmarks.large.data import RANGE_OF_ALL, Data
 from benchmarks.process import PATIENCE_SECONDS, Failed, Usage
 from benchmarks.systems.base import HttpCluster, Tell
 from kvdb.etcd.messages import TxnRequest
@@ -34,9 +36,14 @@ QUOTA_FACTOR: Final = 4
 
 @frozen(slots=True)
 class Start:
-    """The time from a member's start until it serves, and its resources by then."""
+    """
+    @ivar seconds: the time from a member's start until it serves.
+    @ivar count_seconds: the time that it then takes to count all keys.  kvdb does in
+        its first count what etcd does at its start, so `usage` is taken after that.
+    """
 
     seconds: float
+    count_seconds: float
     usage: Usage
 
 
@@ -68,11 +75,11 @@ def load_etcd(etcd: HttpCluster, data: Data, tell: Tell) -> int:
     return loaded
 
 
-def time_start(cluster: HttpCluster) -> Start:
+def time_start(cluster: HttpCluster, data: Data) -> Start:
     """
     Stop the only member of `cluster`, and measure its next start.
 
-    @raise Failed: it did not start.
+    @raise Failed: it did not start, or does not have the keys of `data`.
     """
     [member] = cluster.members
     member.process.signal(signal.SIGTERM)
@@ -85,4 +92,10 @@ def time_start(cluster: HttpCluster) -> Start:
         return cluster.is_ready(member)
 
     until(serves, f"{member.process.name} serves", STEP_SECONDS)
-    return Start(time.monotonic() - began, member.process.usage())
+    serving = time.monotonic()
+    body = json.dumps({**RANGE_OF_ALL, "count_only": True}).encode()
+    request = Request("POST", "/v3/kv/range", body)
+    answer = ask(member.address, request, STEP_SECONDS, tls=member.tls)
+    if answer is None or answer.json().get("count") != str(data.keys):
+        raise Failed(f"{member.process.name} does not count {data.keys} keys")
+    return Start(serving - began, time.monotonic() - serving, member.process.usage())

@@ -1,5 +1,5 @@
 """
-An operator's work on a large store.  Each step checks its own result.
+An operator's work on a large store.
 
 The steps run in the order of `STEPS` on one cluster, and rely on the earlier ones.
 """
@@ -7,7 +7,6 @@ The steps run in the order of `STEPS` on one cluster, and rely on the earlier on
 from __future__ import annotations
 
 import base64
-import re
 import shutil
 import time
 from collections.abc import Callable
@@ -16,12 +15,11 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from benchmarks.dialect import Request, ask
-from benchmarks.large.cluster import ROOT_TOKEN, STEP_SECONDS, LargeCluster, option
-from benchmarks.large.data import FIRST_FIFTH, PREFIX, Data
-from benchmarks.process import PATIENCE_SECONDS, Failed
+from benchmarks.dialect import Request
+from benchmarks.large.cluster import STEP_SECONDS, LargeCluster, option
+from benchmarks.large.data import FIRST_FIFTH, PREFIX, RANGE_OF_ALL, Data
+from benchmarks.process import Failed
 from benchmarks.systems.base import Member
-from kvdb.common.key_range import with_prefix
 from kvdb.node.settings import NodeSettings
 from kvdb.node.storage.garbage import GARBAGE_CHECK_SECONDS
 from tests.support.host import until
@@ -29,6 +27,7 @@ from tests.support.host import until
 PAGE_KEYS: Final = 500
 LATER_PAGES: Final = 100
 MISSED_VALUE_BYTES: Final = 1 << 20
+INSTALLED: Final = b"installed the snapshot"
 
 POLL_SECONDS: Final = 0.5
 """The pause between two questions to a member, each of which costs it a handshake."""
@@ -68,10 +67,7 @@ def _wait(cluster: LargeCluster, condition: Callable[[], object], what: str) -> 
 
 def _range(cluster: LargeCluster, member: Member, **fields: object) -> Any:
     """Read the keys under `PREFIX` through etcd's API, whose pages have a count."""
-    keys = with_prefix(PREFIX.encode())
-    ends = {"key": keys.low, "range_end": keys.high or b""}
-    encoded = {name: base64.b64encode(key).decode() for name, key in ends.items()}
-    return cluster.call_etcd(member, "kv/range", **encoded | fields)
+    return cluster.call_etcd(member, "kv/range", **RANGE_OF_ALL | fields)
 
 
 def _restart_all(cluster: LargeCluster, _: Data) -> None:
@@ -103,14 +99,12 @@ def _await_snapshot(cluster: LargeCluster, member: Member) -> None:
     def votes() -> bool:
         return cluster.is_ready(member) and cluster.status(member)["role"] != "learner"
 
+    # A metric has this number too, but a scrape makes a member count its keys.
+    before = member.process.log.read_bytes().count(INSTALLED)
     member.process.start()
     _wait(cluster, votes, f"member {member.number} catches up")
-    request = Request(
-        "GET", "/metrics", headers={"Authorization": f"Bearer {ROOT_TOKEN}"}
-    )
-    answer = ask(member.address, request, PATIENCE_SECONDS, tls=member.tls)
-    found = answer and re.search(rb"\nkvdb_snapshots_received_total (\d+)", answer.body)
-    _require("the number of snapshots", found and int(found[1]), 1)
+    installed = member.process.log.read_bytes().count(INSTALLED) - before
+    _require("the number of snapshots", installed, 1)
 
 
 def _stopped(cluster: LargeCluster) -> Member:
@@ -167,6 +161,11 @@ def _copy_in_full(cluster: LargeCluster, _: Data) -> None:
     _wait(cluster, lambda: cluster.status(member)["backup"]["revision"], "a full copy")
 
 
+def _hash(cluster: LargeCluster, _: Data) -> None:
+    hashed = cluster.call_etcd(cluster.leader(), "maintenance/hashkv")
+    _require("the presence of a hash", "hash" in hashed, True)
+
+
 def _delete_a_fifth(cluster: LargeCluster, data: Data) -> None:
     deleted = cluster.kvdbctl("delete", "--prefix", FIRST_FIFTH)["deleted"]
     _require("the number of deleted keys", deleted, -(-data.keys // 5))
@@ -180,10 +179,16 @@ def _list_over_deleted(cluster: LargeCluster, data: Data) -> None:
 
 
 def _compact(cluster: LargeCluster, _: Data) -> None:
-    """Compact the history, and wait until no member rewrites its files any more."""
     leader = cluster.leader()
     revision = cluster.status(leader)["revision"]
     cluster.call_etcd(leader, "kv/compaction", revision=revision, physical=True)
+    _require(
+        "the oldest revision", cluster.status(leader)["compacted_revision"], revision
+    )
+
+
+def _await_calm(cluster: LargeCluster, _: Data) -> None:
+    """Wait until no member has rewritten its files for `CALM_SECONDS`."""
     written, since = _written_bytes(cluster), time.monotonic()
 
     def is_calm() -> bool:
@@ -214,8 +219,9 @@ STEPS: Final = {
     "backup": Step(lambda c, _: c.kvdbctl("snapshot", "save", "saved.backup")),
     "restore": Step(_restore, finish=_compare_restored),
     "first full copy": Step(_copy_in_full, prepare=_configure_backup),
-    "hash": Step(lambda c, _: c.call_etcd(c.leader(), "maintenance/hashkv")),
+    "hash": Step(_hash),
     "deletion of a fifth": Step(_delete_a_fifth),
     "page over the deleted keys": Step(_list_over_deleted),
     "compaction": Step(_compact),
+    "rewrite of the files": Step(_await_calm),
 }

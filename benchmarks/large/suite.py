@@ -26,7 +26,7 @@ from benchmarks.run import Run
 from benchmarks.settings import Settings
 from benchmarks.systems.base import fresh_directory, running
 from benchmarks.systems.etcd import QUOTA_BYTES, EtcdGrpc
-from benchmarks.systems.kvdb import KvdbGrpc
+from benchmarks.systems.kvdb import Kvdb, KvdbGrpc
 from kvdb.client import ClientError
 
 SUITE: Final = "large"
@@ -34,7 +34,7 @@ START: Final = "start"
 
 TIME: Final = "time"
 CPU: Final = "CPU time"
-MEMORY: Final = "memory"
+MEMORY: Final = "memory of a member"
 LONGEST_PUT: Final = "longest put"
 
 LOST_LEASES: Final = "lost leases"
@@ -76,7 +76,7 @@ def large(run: Run) -> None:
             f"the suite large needs {needed / 1e9:.0f} GB, but {free / 1e9:.0f} GB are"
             " free: pass another --data-dir, or fewer --large-value-bytes"
         )
-    if run.available.keys() - {EtcdGrpc.name}:
+    if run.available.keys() & {Kvdb.name, KvdbGrpc.name}:
         for data in (tenth, whole):
             with _recording(run, SUITE, column(data)) as record:
                 _operate(run, data, record)
@@ -163,11 +163,12 @@ def _take_step(
             step.prepare(cluster, data)
         with _measured(cluster, name, record):
             step.work(cluster, data)
+        record(f"{name}: {LONGEST_PUT}", others.take_longest_put(), "s")
         if step.finish is not None:
             step.finish(cluster, data)
+            others.take_longest_put()  # that work has shared the writer's interpreter
     except Failed as error:
         raise Failed(f"{name}: {error}") from error
-    record(f"{name}: {LONGEST_PUT}", others.take_longest_put(), "s")
 
 
 def _compare_starts(run: Run, data: Data) -> None:
@@ -183,13 +184,14 @@ def _compare_starts(run: Run, data: Data) -> None:
         run.results.note(etcd.notes())
         with run.progress.part(f"{SUITE}: loading etcd", data.keys) as tell:
             data = evolve(data, keys=starts.load_etcd(etcd, data, tell))
-        _record_start(starts.time_start(etcd), data, record)
+        _record_start(starts.time_start(etcd, data), data, record)
     with recording(KvdbGrpc.name) as record, _started(run, data, 1) as cluster:
-        _record_start(starts.time_start(cluster), data, record)
+        _record_start(starts.time_start(cluster, data), data, record)
 
 
 def _record_start(start: starts.Start, data: Data, record: Record) -> None:
     record("keys", data.keys, "")
     record("time to start", start.seconds, "s")
+    record("time of the first count", start.count_seconds, "s")
     record("resident memory", start.usage.resident_bytes / 2**20, "MiB")
     record("the same without mapped files", start.usage.private_bytes / 2**20, "MiB")

@@ -39,6 +39,31 @@ def test_the_suite_scale_is_valid_and_leaves_no_data(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_the_suite_large_takes_every_step_and_leaves_no_data(tmp_path: Path) -> None:
+    output, data = tmp_path / "output", tmp_path / "data"
+    data.mkdir()
+    done = benchmarks(
+        *("--suites", "large", "--large-keys", "5000"),
+        *("--systems", "kvdb-grpc,etcd-grpc"),
+        *("--output", str(output), "--data-dir", str(data)),
+        seconds=4 * PATIENCE,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    goals = json.loads((output / "results.json").read_text())["goals"]
+    assert goals
+    assert [goal["what"] for goal in goals if goal["measured"] is None] == []
+    assert not list(data.iterdir())
+
+
+def test_the_suite_large_refuses_a_disk_that_is_too_small(tmp_path: Path) -> None:
+    done = benchmarks(
+        *("--suites", "large", "--large-keys", str(10**13)),
+        *("--output", str(tmp_path), "--data-dir", str(tmp_path)),
+    )
+    assert (done.returncode, "GB are free" in done.stdout) == (2, True)
+
+
+@pytest.mark.slow
 def test_every_load_with_a_goal_is_valid_on_kvdb(tmp_path: Path) -> None:
     if not (shutil.which("go") and shutil.which("wrk") and ETCD_CLIENT.is_dir()):
         pytest.skip("Go, wrk or etcd's client for Go is not installed")
