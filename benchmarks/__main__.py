@@ -33,6 +33,7 @@ from benchmarks.goals import clear_losses, goals
 from benchmarks.goload import Goload
 from benchmarks.http_costs import http_costs
 from benchmarks.idle.suite import idle
+from benchmarks.large.steps import STEPS
 from benchmarks.large.suite import large
 from benchmarks.load import MAX_KEYS, Skew
 from benchmarks.machine import machine, warnings
@@ -278,6 +279,11 @@ def parse(arguments: list[str] | None) -> Settings:
     add("--clusters-at-once", type=_number, help="in the suite slow")
     add("--large-keys", type=_number, help="in the suite large; 10000000 by default")
     add("--large-value-bytes", type=_number, help="in the suite large; 1000 by default")
+    add(
+        "--steps",
+        type=_names(tuple(STEPS)),
+        help=f"of the suite large: any of {', '.join(STEPS)}",
+    )
     add("--seed", type=_whole)
     add(
         "--data-dir",

@@ -19,7 +19,6 @@ from benchmarks.cliffs import pieces
 from benchmarks.idle import suite as idle
 from benchmarks.large import suite as large
 from benchmarks.large.cluster import MEMORY_MIB
-from benchmarks.large.steps import STEPS
 from benchmarks.load import Kind, Load
 from benchmarks.rounds import (
     Measurement,
@@ -307,7 +306,7 @@ def _large(results: Results, settings: Settings) -> Iterator[Goal]:
         found = [median_cost(results.costs, name, r) for r in rows for name in columns]
         return [] if None in found else [value or 0 for value in found]
 
-    steps = (large.START, *STEPS)
+    steps = (large.START, *settings.steps)
     for step in steps:
         found = figures(f"{step}: {large.CPU}")
         growth = found[1] / max(found[0], LEAST_CPU_SECONDS) if found else None
@@ -317,7 +316,7 @@ def _large(results: Results, settings: Settings) -> Iterator[Goal]:
         ("MiB of memory", [f"{step}: {large.MEMORY}" for step in steps], MEMORY_MIB),
         (
             "seconds of the longest put",
-            [f"{step}: {large.LONGEST_PUT}" for step in STEPS],
+            [f"{step}: {large.LONGEST_PUT}" for step in settings.steps],
             LARGE_PUT_SECONDS,
         ),
         *((r, [r], 0) for r in (large.FAILED_PUTS, large.LOST_LEASES, large.ELECTIONS)),

@@ -10,6 +10,7 @@ from typing import Final
 from attrs import frozen
 
 from benchmarks.cliffs.pieces import PIECES
+from benchmarks.large.steps import STEPS
 from benchmarks.load import Skew
 from benchmarks.slow.cells import CELLS
 
@@ -54,6 +55,7 @@ class Settings:
     @ivar clusters_at_once: how many clusters the suite slow measures at the same time.
     @ivar large_keys: the number of keys in the suite large.
     @ivar large_value_bytes: the size of their values.
+    @ivar steps: the names of the steps that the suite large takes.
     @ivar baseline: the virtual environment of another installation of kvdb, which is
         measured in the same rounds; None for no such comparison.
     @ivar data_directory: a directory on the disk to measure.
@@ -92,6 +94,7 @@ class Settings:
     clusters_at_once: int = 6
     large_keys: int = 10_000_000
     large_value_bytes: int = 1000
+    steps: tuple[str, ...] = tuple(STEPS)
     seed: int = 1
     baseline: Path | None = None
     data_directory: Path

@@ -100,6 +100,7 @@ class LargeCluster(Kvdb):
             "KVDB_ENDPOINTS": ",".join(f"https://{m.address}" for m in self.members),
             "KVDB_CACERT": str(self.certificates.ca_file),
             "KVDB_TOKEN": ROOT_TOKEN,
+            "KVDB_TIMEOUT": f"{STEP_SECONDS:g}",  # a deletion outlasts the default
             "KVDB_CONFIG_DIR": str(self.directory),
         }
         command = [sys.executable, "-m", "kvdb.cli", *arguments, "--json"]

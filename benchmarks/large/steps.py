@@ -1,7 +1,8 @@
 """
 An operator's work on a large store.
 
-The steps run in the order of `STEPS` on one cluster, and rely on the earlier ones.
+The steps run in the order of `STEPS` on one cluster.  The step restore needs the step
+backup, and those after the deletion need that.
 """
 
 from __future__ import annotations
@@ -206,22 +207,22 @@ def _written_bytes(cluster: LargeCluster) -> int:
 
 
 STEPS: Final = {
-    "rolling restart": Step(_restart_all),
-    "first count": Step(_count),
-    "later count": Step(_count),
-    "first page": Step(lambda cluster, data: _pages(cluster, data, 1)),
-    "later pages": Step(lambda cluster, data: _pages(cluster, data, LATER_PAGES)),
-    "member replace": Step(_replace_member, prepare=_lose_member),
-    "catching up by snapshot": Step(
+    "restart": Step(_restart_all),
+    "first-count": Step(_count),
+    "later-count": Step(_count),
+    "first-page": Step(lambda cluster, data: _pages(cluster, data, 1)),
+    "later-pages": Step(lambda cluster, data: _pages(cluster, data, LATER_PAGES)),
+    "replace": Step(_replace_member, prepare=_lose_member),
+    "catch-up": Step(
         lambda cluster, _: _await_snapshot(cluster, _stopped(cluster)),
         prepare=_miss_writes,
     ),
     "backup": Step(lambda c, _: c.kvdbctl("snapshot", "save", "saved.backup")),
     "restore": Step(_restore, finish=_compare_restored),
-    "first full copy": Step(_copy_in_full, prepare=_configure_backup),
+    "full-copy": Step(_copy_in_full, prepare=_configure_backup),
     "hash": Step(_hash),
-    "deletion of a fifth": Step(_delete_a_fifth),
-    "page over the deleted keys": Step(_list_over_deleted),
+    "deletion": Step(_delete_a_fifth),
+    "page-over-deleted": Step(_list_over_deleted),
     "compaction": Step(_compact),
-    "rewrite of the files": Step(_await_calm),
+    "rewrite": Step(_await_calm),
 }

@@ -142,12 +142,14 @@ def _operate(run: Run, data: Data, record: Record) -> None:
         status = cluster.status(cluster.leader())
         record("size of the store", status["store_bytes"] / 1e9, "GB")
         others.take_longest_put()  # the first one has logged in
-        for name, step in STEPS.items():
-            _take_step(cluster, data, others, name, step, record)
-        terms = cluster.status(cluster.leader())["term"] - status["term"]
-        record(ELECTIONS, terms - cluster.handovers, "")
-        record(LOST_LEASES, others.lost_leases(), "")
-        record(FAILED_PUTS, others.failed_puts, "")
+        try:
+            for name in run.settings.steps:
+                _take_step(cluster, data, others, name, STEPS[name], record)
+        finally:
+            record(LOST_LEASES, others.lost_leases(), "")
+            record(FAILED_PUTS, others.failed_puts, "")
+            terms = cluster.status(cluster.leader())["term"] - status["term"]
+            record(ELECTIONS, terms - cluster.handovers, "")
 
 
 def _take_step(
