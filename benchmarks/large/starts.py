@@ -18,6 +18,7 @@ from benchmarks.large.cluster import STEP_SECONDS
 from benchmarks.large.data import RANGE_OF_ALL, Data
 from benchmarks.process import PATIENCE_SECONDS, Failed, Usage
 from benchmarks.systems.base import HttpCluster, Tell
+from benchmarks.systems.etcd import QUOTA_BYTES
 from kvdb.etcd.messages import TxnRequest
 from tests.support.host import until
 
@@ -33,6 +34,10 @@ TRANSACTIONS_IN_FLIGHT: Final = 4
 QUOTA_FACTOR: Final = 4
 """etcd's quota, as a multiple of the size of kvdb's store."""
 
+SNAPSHOT_COUNT: Final = 1000
+"""The log entries between two of etcd's snapshots.  With its default of 100,000, it
+would hold the whole load in memory, and read it again at its start."""
+
 
 @frozen(slots=True)
 class Start:
@@ -45,6 +50,12 @@ class Start:
     seconds: float
     count_seconds: float
     usage: Usage
+
+
+def etcd_options(data: Data) -> list[str]:
+    """The options with which etcd can take `data`."""
+    quota = max(QUOTA_BYTES, QUOTA_FACTOR * data.size_bytes)
+    return [f"--quota-backend-bytes={quota}", f"--snapshot-count={SNAPSHOT_COUNT}"]
 
 
 def load_etcd(etcd: HttpCluster, data: Data, tell: Tell) -> int:

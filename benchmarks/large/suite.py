@@ -25,7 +25,7 @@ from benchmarks.rounds import Cost
 from benchmarks.run import Run
 from benchmarks.settings import Settings
 from benchmarks.systems.base import fresh_directory, running
-from benchmarks.systems.etcd import QUOTA_BYTES, EtcdGrpc
+from benchmarks.systems.etcd import EtcdGrpc
 from benchmarks.systems.kvdb import Kvdb, KvdbGrpc
 from kvdb.client import ClientError
 
@@ -180,7 +180,7 @@ def _compare_starts(run: Run, data: Data) -> None:
         fresh_directory(run.settings.data_directory, EtcdGrpc.name),
         run.goload,
         1,
-        quota_bytes=max(QUOTA_BYTES, starts.QUOTA_FACTOR * data.size_bytes),
+        options=starts.etcd_options(data),
     )
     with recording(EtcdGrpc.name) as record, running(etcd):
         run.results.note(etcd.notes())

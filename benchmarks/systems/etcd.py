@@ -45,11 +45,15 @@ def installed_etcd() -> tuple[str, str] | None:
 
 @define(slots=True, eq=False)
 class EtcdHttp(HttpCluster):
-    """etcd over its JSON gateway."""
+    """
+    etcd over its JSON gateway.
+
+    @ivar options: further options of each member, which override the usual ones.
+    """
 
     name: ClassVar[str] = "etcd-http"
     dialect: ClassVar[Dialect] = dialect.EtcdGateway()
-    quota_bytes: int = field(default=QUOTA_BYTES, kw_only=True)
+    options: list[str] = field(factory=list, kw_only=True)
 
     @classmethod
     def server_absence(cls) -> str | None:
@@ -80,7 +84,7 @@ class EtcdHttp(HttpCluster):
             command += ["--initial-advertise-peer-urls", peer]
             command += ["--initial-cluster", cluster]
             command += ["--initial-cluster-state", "new"]
-            command += ["--quota-backend-bytes", str(self.quota_bytes)]
+            command += ["--quota-backend-bytes", str(QUOTA_BYTES), *self.options]
             command += self.tls_options()
             process = Process(
                 f"etcd member {number}",
