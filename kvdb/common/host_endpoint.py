@@ -53,6 +53,7 @@ class HostEndpoint:
     @ivar timeout: the timeout of each attempt to connect, in seconds.
     @ivar preference: orders the addresses; None to keep the resolver's order.
     @ivar resolver: looks up the host; None for the reactor's resolver.
+    @ivar addresses: the IP addresses of the host; None to look them up.
     """
 
     _reactor: Any
@@ -61,6 +62,7 @@ class HostEndpoint:
     timeout: float
     preference: Preference | None = None
     resolver: IHostnameResolver | None = None
+    addresses: Sequence[str] | None = None
 
     def connect(self, factory: IProtocolFactory) -> Deferred[Any]:
         return Deferred.fromCoroutine(self._connect(factory))
@@ -68,7 +70,7 @@ class HostEndpoint:
     async def _connect(self, factory: IProtocolFactory) -> Any:
         error: BaseException
         try:
-            addresses = await self._addresses()
+            addresses = list(self.addresses or await self.look_up())
             if self.preference is not None:
                 addresses = self.preference.arrange(addresses)
             attempts = [
@@ -93,7 +95,8 @@ class HostEndpoint:
             error = ConnectingCancelledError(address)
         raise error
 
-    async def _addresses(self) -> list[str]:
+    async def look_up(self) -> list[str]:
+        """Return the IP addresses of the host; none if the lookup fails."""
         if isIPAddress(self._host) or isIPv6Address(self._host):
             return [self._host]
         try:

@@ -7,6 +7,7 @@ imports the global one, and thereby installs it; see `kvdb.common.host_endpoint`
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 from weakref import proxy
 
@@ -65,6 +66,9 @@ class AgentConnection(HTTPConnectionPool, Pooled):
         protocol = self._protocol
         return protocol.state == "QUIESCENT" and not protocol.transport.disconnecting
 
+    def is_connected(self) -> bool:
+        return self._protocol.state not in ("ABORTING", "CONNECTION_LOST")
+
     def close(self) -> Deferred[Any]:
         """Close the connection; fires when the member has closed its end too."""
         # The pool has it, and a timer for it, only after a response.
@@ -80,17 +84,23 @@ class EndpointFactory:
     _policy: IPolicyForHTTPS
     _order: Preference | None = None
     _lookups: Lookups = field(factory=Lookups)
+    _addresses: Sequence[str] | None = None
 
-    def endpointForURI(self, uri: URI) -> Any:
+    def host_of(self, uri: URI) -> HostEndpoint:
+        """Return the endpoint for TCP connections to the host of `uri`."""
         host = uri.host.decode("ascii").strip("[]")
-        way = HostEndpoint(
+        return HostEndpoint(
             self._reactor,
             host,
             uri.port,
             CONNECT_SECONDS,
             self._order,
             self._resolver(),
+            self._addresses,
         )
+
+    def endpointForURI(self, uri: URI) -> Any:
+        way = self.host_of(uri)
         if uri.scheme != b"https":
             return way
         creator = self._policy.creatorForNetloc(uri.host, uri.port)

@@ -15,6 +15,8 @@ class Connection(Pooled):
     def is_open(self):
         return not self.is_closed
 
+    is_connected = is_open
+
     def close(self):
         self.is_closed = True
 

@@ -36,9 +36,13 @@ class AddressOrder:
     def arrange(self, addresses: Sequence[str]) -> list[str]:
         """Return the `addresses` that a lookup has found, in the order to try them."""
         known, self.count = self._failed, len(addresses)
-        failed = self._failed = {one: known[one] for one in addresses if one in known}
-        spread = self._spread(addresses)
-        return sorted(spread, key=lambda one: failed.get(one, float("-inf")))
+        self._failed = {one: known[one] for one in addresses if one in known}
+        return self.by_failure(self._spread(addresses))
+
+    def by_failure(self, addresses: Sequence[str]) -> list[str]:
+        """Order some of the `addresses`, and forget nothing about the others."""
+        failed = self._failed
+        return sorted(addresses, key=lambda one: failed.get(one, float("-inf")))
 
     def _spread(self, addresses: Sequence[str]) -> Sequence[str]:
         """Sort the addresses by rank, but leave each position to its family."""

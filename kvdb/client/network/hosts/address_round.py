@@ -20,23 +20,27 @@ class AddressRound:
     """
     Hands out the addresses of a host whose handshakes have not failed yet.  Its user
     connects, and after each failure calls `go_on_after` and connects again.
+
+    @param is_looked_up: whether the addresses are all that the name has.
+    @ivar address: the one that has accepted the present connection, if any.
     """
 
-    def __init__(self, order: AddressOrder) -> None:
+    def __init__(self, order: AddressOrder, is_looked_up: bool = True) -> None:
         self._order = order
+        self._arrange = order.arrange if is_looked_up else order.by_failure
         self._errors: dict[str, NoResponse] = {}
         self._untried: list[str] = []
-        self._connected: str | None = None
+        self.address: str | None = None
 
     def arrange(self, addresses: Sequence[str]) -> list[str]:
-        """Return those of a lookup's `addresses` that are left, in the order to try."""
-        arranged = self._order.arrange(addresses)
+        """Return those of the `addresses` that are left, in the order to try."""
+        arranged = self._arrange(addresses)
         self._untried = [one for one in arranged if one not in self._errors]
         return list(self._untried)
 
     def connected(self, address: str) -> None:
         """Record the address that has accepted the connection."""
-        self._connected = address
+        self.address = address
         self._order.connected(address)
 
     def go_on_after(self, error: NoResponse, now: float) -> None:
@@ -45,7 +49,7 @@ class AddressRound:
 
         @raise NoResponse: none is left.
         """
-        address, self._connected = self._connected, None
+        address, self.address = self.address, None
         if address is not None:
             self._errors[address] = error
             self._order.failed_at(address, now)
