@@ -8,7 +8,7 @@ imports the global one, and thereby installs it; see `kvdb.common.host_endpoint`
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, cast
 from weakref import proxy
 
 from attrs import field, frozen
@@ -70,7 +70,7 @@ class AgentConnection(HTTPConnectionPool, Pooled):
         return self._protocol.state not in ("ABORTING", "CONNECTION_LOST")
 
     def close(self) -> Deferred[Any]:
-        """Close the connection; fires when the member has closed its end too."""
+        """Close the connection; fires when it is closed."""
         # The pool has it, and a timer for it, only after a response.
         return gatherResults([self.closeCachedConnections(), self._protocol.abort()])
 
@@ -153,6 +153,13 @@ class _HandshakeListener(ProtocolWrapper):
     def handshakeCompleted(self) -> None:
         if not self.ready.called:
             self.ready.callback(self.wrappedProtocol)
+
+    def loseConnection(self) -> None:
+        super().loseConnection()
+        # TLS would wait for the member's closing alert, which a hung one never sends.
+        cast(Any, self.transport).transport.loseConnection()
+
+    stopProducing = loseConnection
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         super().connectionLost(reason)
