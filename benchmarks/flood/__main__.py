@@ -102,7 +102,7 @@ def _check(cell: Cell, cluster: HttpCluster, options: argparse.Namespace) -> boo
     except Failed as error:
         row, has_passed = invalid_row(cell, str(error)), False
     else:
-        row, has_passed = outcome.row(cell), not outcome.problems()
+        row, has_passed = outcome.row(cell), not outcome.problems(cell)
     _say(row)
     if not has_passed:
         logs = options.logs / cluster.name / cell.name
