@@ -9,7 +9,8 @@ than all the rest of a read.  A `Task` needs none.  Its coroutine may await:
 * `wait_for` a Deferred.
 
 Code outside a task calls `start` to get a Deferred.  `Deferred.fromCoroutine` and
-`maybeDeferred` cannot run these coroutines.
+`maybeDeferred` cannot run these coroutines.  A Deferred that nobody waits for goes to
+`detach`.
 
 Rules:
 
@@ -28,7 +29,10 @@ from types import coroutine
 from typing import Any, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import Logger
 from twisted.python.failure import Failure
+
+log = Logger()
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -198,6 +202,19 @@ def start(work: Wait[T]) -> Deferred[T]:
     assert done is not None, "a task has ended before its start"
     task.callback(None)
     return done
+
+
+def detach(deferred: Deferred[Any]) -> None:
+    """
+    Let `deferred` go on although nobody waits for it.  Its own callbacks must handle
+    the failures that are expected.  Any other is a bug, and is logged at once, whereas
+    Twisted would report it only when it collects the Deferred.
+    """
+    deferred.addErrback(_log_failure)
+
+
+def _log_failure(failure: Failure) -> None:
+    log.failure("work in the background has failed", failure)
 
 
 def _suspending(function: Callable[P, Generator[Any, Any, T]]) -> Callable[P, Wait[T]]:

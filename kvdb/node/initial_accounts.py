@@ -25,6 +25,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.access.initial import InitialUser
+from kvdb.common.tasks import detach
 from kvdb.database import DatabaseError, NoLeader, OutcomeUnknown
 from kvdb.node.raft_state import RaftObserver, RaftState
 from kvdb.node.requests import Requests
@@ -103,7 +104,8 @@ class InitialAccounts(RaftObserver):
     def ticked(self) -> None:
         if self.users and self._raft.leading and not self._is_working and self._next():
             self._is_working = True
-            Deferred.fromCoroutine(self._create(self._raft.term)).addErrback(self._fail)
+            creating = Deferred.fromCoroutine(self._create(self._raft.term))
+            detach(creating.addErrback(self._fail))
 
     def _next(self) -> ChangeAccounts | None:
         """The command to propose now, if there is one."""

@@ -3,11 +3,13 @@
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.task import Clock
+from twisted.logger import capturedLogs
 
 from kvdb.common.lanes import Turns
 from kvdb.common.tasks import (
     BareAwaitWarning,
     completion_of,
+    detach,
     ready,
     start,
     wait_for,
@@ -124,3 +126,16 @@ def test_a_cancelled_coroutine_still_learns_the_outcome_of_its_write():
     assert outcome_of(done) == [CancelledError]
     waiting.pop().callback("committed")
     assert learned == ["committed"]
+
+
+@pytest.mark.logs_errors
+def test_a_detached_deferred_logs_only_an_unhandled_failure_and_at_once():
+    handled, unhandled = Deferred(), Deferred()
+    with capturedLogs() as events:
+        detach(succeed(1))
+        detach(handled.addErrback(lambda _: None))
+        detach(unhandled)
+        handled.errback(KeyError())
+        unhandled.errback(ValueError())
+    assert [event["log_failure"].type for event in events] == [ValueError]
+    assert outcome_of(unhandled) == [None]

@@ -37,6 +37,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.common.tasks import detach
 from kvdb.database import MembershipRefused, NoLeader, Unavailable, UnknownMember
 from kvdb.health import Fitness, Health, fitness_of
 from kvdb.node.elections.priorities import Priorities
@@ -289,7 +290,7 @@ class Leadership(RaftObserver):
             _log_failed_transfer(failure)
             self.priorities.set_back(to)
 
-        self.transfer(to).addErrback(failed)
+        detach(self.transfer(to).addErrback(failed))
 
     def _yield_if_unfit(self, now: float) -> None:
         if not self.raft.leading or self._own_fitness() is Fitness.FIT:
@@ -370,7 +371,7 @@ class Leadership(RaftObserver):
             state=", ".join(self.health.names()) or "it applies entries too slowly",
             to=to,
         )
-        self.transfer(to).addErrback(_log_failed_transfer)
+        detach(self.transfer(to).addErrback(_log_failed_transfer))
 
     def _could_vote(self, node: int) -> bool:
         found = self.reports.latest(node)

@@ -22,6 +22,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger, LogLevel
 
+from kvdb.common.tasks import detach
 from kvdb.health import Ability, Condition, Health
 from kvdb.node.health.lag import BEHIND_PATIENCE, Lag
 from kvdb.node.raft_state import RaftControl, RaftObserver
@@ -139,7 +140,7 @@ class HealthMonitor(RaftObserver):
         Start a linearizable read (ReadIndex) whose completion shows that this member
         has applied everything that the cluster committed before the member's start.
         """
-        self.read_barrier().addCallbacks(self._note_caught_up, lambda _: None)
+        detach(self.read_barrier().addCallbacks(self._note_caught_up, lambda _: None))
 
     def _note_caught_up(self, _: None) -> None:
         if not self.has_caught_up:

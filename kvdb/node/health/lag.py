@@ -21,6 +21,8 @@ from typing import Final
 from attrs import define
 from twisted.internet.defer import Deferred
 
+from kvdb.common.tasks import detach
+
 BEHIND_PATIENCE: Final = 5
 """The number of election timeouts within which a member must apply a committed entry.
 A slower member reports itself as unhealthy, with the condition `BEHIND`.  If the
@@ -63,8 +65,10 @@ class Lag:
         self._next_read = self._ticks + self.election_ticks
         if self._unconfirmed_since is None:
             self._unconfirmed_since = self._ticks
-        self.read_barrier().addCallbacks(
-            self._confirmed, self._failed, callbackArgs=(self._ticks,)
+        detach(
+            self.read_barrier().addCallbacks(
+                self._confirmed, self._failed, callbackArgs=(self._ticks,)
+            )
         )
 
     def _confirmed(self, _: None, began: int) -> None:

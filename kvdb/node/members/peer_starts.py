@@ -18,6 +18,7 @@ from attrs import define, field
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from kvdb.common.tasks import detach
 from kvdb.peer.handshake import MemberIdentity
 from kvdb.wal.filesystem import DiskFull
 from kvdb.wal.journal import LogClosed
@@ -85,7 +86,7 @@ class PeerStarts:
 
     def _write(self) -> None:
         try:
-            self.log.note_peer_starts(self.known).addErrback(self._not_durable)
+            detach(self.log.note_peer_starts(self.known).addErrback(self._not_durable))
         except DiskFull:
             self._unwritten = True
         except LogClosed:

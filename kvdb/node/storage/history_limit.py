@@ -18,6 +18,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.common.tasks import detach
 from kvdb.node.raft_state import RaftState
 from kvdb.node.settings import NO_HISTORY, NodeSettings
 from kvdb.node.storage.disk_health import DiskHealth
@@ -77,7 +78,7 @@ class HistoryLimit:
             target = self._history_target(is_due)
             if target > store.compacted_revision:
                 self.is_compacting = True
-                self.write(Compact(target)).addBoth(self._compacted)
+                detach(self.write(Compact(target)).addBoth(self._compacted))
 
     def _history_target(self, is_due: bool) -> int:
         """

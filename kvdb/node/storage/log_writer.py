@@ -36,6 +36,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.common.tasks import detach
 from kvdb.raft.messages import Entry, HardState, Message, Snapshot
 from kvdb.telemetry.histogram import Histogram
 from kvdb.wal.filesystem import DiskFull
@@ -312,7 +313,8 @@ class LogWriter:
         if job.must_sync:
             self._syncing.append(job)
             job.began = self.clock.seconds()
-            self.log.sync().addCallback(self._synced, job).addErrback(self.failed)
+            # For speed, no `detach`: `failed` receives every failure.
+            _ = self.log.sync().addCallback(self._synced, job).addErrback(self.failed)
         elif self._syncing:
             # Its responses may depend on a write that is being synced.
             add_responses(self._syncing[-1].responses, job.responses)
@@ -366,7 +368,7 @@ class LogWriter:
         began = self.clock.seconds()
         self._syncing_since, self._unsynced_since = self._unsynced_since, None
         done = self.log.sync()
-        done.addCallback(self._interval_synced, began).addErrback(self.failed)
+        detach(done.addCallback(self._interval_synced, began).addErrback(self.failed))
 
     def _interval_synced(self, _: None, began: float) -> None:
         self._record_sync_duration(began)
