@@ -161,7 +161,10 @@ class RenewalLine:
                     self._offer_connection(begun)
 
     def _can_only_wait(self) -> bool:
-        """Whether a renewal has no open connection, and a new one would not help."""
+        """
+        Whether a renewal has no open connection, and a new one would not help.  If one
+        would, turn to an endpoint at which no handshake is pending.
+        """
         calls = self._calls
         urls = calls.endpoints.urls
         # Fewer endpoints may be load balancers, which send each try to another member.
@@ -174,7 +177,12 @@ class RenewalLine:
             and one.waits_for_connection
             and not one.latest.exchange.outcome
         }
-        return len(pending) == len(urls) and not any(
+        if len(pending) < len(urls):
+            for _ in pending:
+                if calls.endpoints.current in pending:
+                    calls.endpoints.failed(calls.endpoints.current)
+            return False
+        return not any(
             calls.transport.reserve(url)
             or calls.transport.reserve(url, is_suspect=True)
             for url in urls
