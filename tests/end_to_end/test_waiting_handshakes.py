@@ -151,21 +151,6 @@ def test_calls_get_the_connection_back_with_the_end_of_the_last_lease(run_fleet)
 
 
 @in_thread
-def test_the_end_of_one_lease_leaves_the_connection_to_the_others(run_fleet):
-    with run_fleet() as fleet:
-        holders = fleet.join()
-        leases = [fleet.enter(one, lease) for one in holders]
-        ended = [one.enter(lease) for one in holders]
-        for one in holders:
-            one.run(one.client.put, "/app/config", "")
-        fleet.shut()
-        for one, kept in zip(holders, ended, strict=True):
-            one.exit(kept)
-        start_busy_calls(fleet, holders)
-        outlast_ttl(*leases)
-
-
-@in_thread
 def test_registrations_outlast_a_freeze_without_a_new_connection(run_fleet):
     with run_fleet() as fleet:
         registered, others = [], []

@@ -32,12 +32,98 @@ class Mutant:
     mode: str = "faults"
 
 
+_CONNECTIONS: Final = "tests/client/connections"
 _REJOINS: Final = "tests/simulation/test_rejoins.py"
 _WEIGHING: Final = "tests/node/writes/test_weighing.py"
 _LINK_ROOM: Final = "tests/node/writes/test_link_room.py"
 _REMEMBERED: Final = "tests/access/test_remembered_tokens.py"
 
 MUTANTS: Final = (
+    # The client's connections.
+    Mutant(
+        "connections: other calls take the connection of renewals",
+        "client/network/pool.py",
+        "if purpose is Purpose.RENEWAL and (found :=",
+        "if (found :=",
+        tests=f"{_CONNECTIONS} -k leases_need",
+    ),
+    Mutant(
+        "connections: a late renewal leads back to a slow member",
+        "client/network/pool.py",
+        "status >= 500 or is_replaced",
+        "status >= 500",
+        tests=f"{_CONNECTIONS} -k left_once",
+    ),
+    Mutant(
+        "connections: the suspects of short locks pile up",
+        "client/network/pool.py",
+        "if not was_reserved and (oldest",
+        "if False and (oldest",
+        tests=f"{_CONNECTIONS} -k pile_up",
+    ),
+    Mutant(
+        "connections: one stays reserved after the last lease",
+        "client/network/calls.py",
+        "self.transport.unreserve(url)",
+        "pass",
+        tests=f"{_CONNECTIONS} -k after_the_last",
+    ),
+    Mutant(
+        "connections: one stays reserved for a lease that was not found",
+        "client/leased/renewal_line.py",
+        "self._calls.forget_lease(lease)",
+        "pass",
+        tests=f"{_CONNECTIONS} -k connection_back",
+    ),
+    Mutant(
+        "connections: a repeated renewal loses its time in line",
+        "client/leased/renewal_line.py",
+        "earlier.since if earlier else self._calls",
+        "self._calls",
+        tests=f"{_CONNECTIONS} -k leases_need",
+    ),
+    Mutant(
+        "connections: one refusal costs a lease its only one",
+        "client/network/calls.py",
+        "self._try_suspect(flight, attempts)\n",
+        "pass\n",
+        tests=f"{_CONNECTIONS} -k leases_need",
+    ),
+    Mutant(
+        "connections: renewals fill the queues of hung members",
+        "client/leased/renewal_line.py",
+        "if calls.endpoints.current in pending:",
+        "if False:",
+        tests=f"{_CONNECTIONS} -k fill_the_queues",
+    ),
+    Mutant(
+        "connections: a known address is trusted without TLS",
+        "client/network/transport.py",
+        "        if self._is_secure:\n",
+        "        if True:\n",
+        tests=f"{_CONNECTIONS} -k does_not_resolve",
+    ),
+    Mutant(
+        "connections: a known address is waited for despite a fresh answer",
+        "client/network/transport.py",
+        "race([found.addErrback(hasten), without])",
+        "race([Deferred(), without])",
+        tests=f"{_CONNECTIONS} -k slow_lookup",
+    ),
+    Mutant(
+        "connections: a request that cannot be repeated is sent on each",
+        "client/network/calls.py",
+        "lambda: not _is_any_sent(flight)",
+        "lambda: True",
+        tests=f"{_CONNECTIONS} -k sent_once",
+    ),
+    Mutant(
+        "connections: one with TLS waits for a hung member's alert",
+        "client/network/connecting.py",
+        "cast(Any, self.transport).transport.loseConnection()",
+        "pass",
+        tests=f"{_CONNECTIONS} -k bad_member",
+    ),
     # Harm that only an operator's accidents bring out.
     Mutant(
         "accidents: a copy that has data is deleted",

@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler
 
 import pytest
 
-from kvdb.client import TLS, Unavailable
+from kvdb.client import TLS
 from kvdb.client.leased.renewal_line import MAX_ABANDONED_HANDSHAKES
 from tests.client.holders import holder, outlast_ttl, over_all_clients
 from tests.client.network.web_server import Server
@@ -154,30 +154,6 @@ def test_the_slow_renewals_of_100_leases_do_not_wait_for_each_other(kind, site):
 
 
 @over_all_clients
-def test_a_lease_that_is_given_up_during_its_renewal_leaves_the_connection(kind, site):
-    with site(kind) as one:
-        member = one.members[0]
-        leaving = one.lease()
-        one.gate.shut()
-        staying = one.keep("00000000000000ff")
-        member.may_renew.clear()
-        until(lambda: member.renewed.count(leaving.id) == 2, "a renewal is in flight")
-        one.holder.exit(leaving)
-        member.may_renew.set()
-        outlast_ttl(staying)
-
-
-@over_all_clients
-def test_a_call_whose_handshake_waits_closes_no_connection(kind, site):
-    with site(kind, timeout=1, attempt_timeout=0.2) as one:
-        lease = one.lease()
-        one.gate.shut()
-        with pytest.raises(Unavailable):  # and so was certainly not sent
-            one.holder.run(one.holder.client.put, "/k", "")
-        outlast_ttl(lease)
-
-
-@over_all_clients
 def test_a_lost_lease_keeps_a_handshake_but_is_not_renewed_on_it(kind, site):
     with site(kind) as one:
         lease = one.lease()
@@ -225,17 +201,6 @@ def test_a_renewal_does_not_wait_for_a_member_that_a_call_has_left(kind, site):
         run(client.put, "/k", "")  # its third connection serves
         run(client.renew_lease, lease)
         assert other.renewed == [lease]
-
-
-@over_all_clients
-def test_a_member_that_refuses_for_a_while_costs_no_connection(kind, site):
-    with site(kind) as one:
-        member, lease = one.members[0], one.lease()
-        one.gate.shut()
-        member.status = 503
-        until(lambda: one.gate.waiting, "a renewal was refused")
-        member.status = 200
-        outlast_ttl(lease)
 
 
 @over_all_clients

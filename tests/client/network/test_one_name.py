@@ -15,8 +15,20 @@ from kvdb.client.network.hosts.address_round import AddressRound
 from tests.client.network.transports import connect, over_all_transports
 from tests.client.network.web_server import Handler, Server
 from tests.support.certificates import Authority
+from tests.support.processes import PATIENCE
 
 HOSTS = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
+
+
+class PostHandler(Handler):
+    def do_POST(self):
+        """Respond with what passes for a new lease, and for a result of etcd's API."""
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.values[self.path] = (
+            b'{"header": {}, "id": "0000000000000001", "ttl": 10, "remaining": 10,'
+            b' "keys": [], "count": 0}'
+        )
+        self.do_GET()
 
 
 class Name:
@@ -30,8 +42,13 @@ class Name:
         self.tls = TLS.from_files(self.own.path)
         self.port = 0
         self._stack = stack
+        self.may_fail = threading.Event()  # lookups without `hosts` hang until then
+        stack.callback(self.may_fail.set)
 
     def resolve(self, _, port, *__, **___):
+        if not self.hosts:
+            self.may_fail.wait(PATIENCE)
+            raise socket.gaierror(socket.EAI_AGAIN, "no name server")
         return [
             (socket.AF_INET6, socket.SOCK_STREAM, 0, "", (host, port, 0, 0))
             if ":" in host
@@ -41,7 +58,7 @@ class Name:
 
     def serve(self, host, authority, trusted=None):
         """Serve with a certificate of `authority`, and return the puts."""
-        server = self._stack.enter_context(Server((host, self.port), Handler))
+        server = self._stack.enter_context(Server((host, self.port), PostHandler))
         server.values, server.closed = {}, threading.Semaphore(0)
         self.port = server.server_port
         pair = authority.issue("db.test")
@@ -113,6 +130,31 @@ def test_a_family_at_which_nothing_listens_does_not_count(kind, name, hosts):
     name.serve(HOSTS[0], name.other)
     with pytest.raises(NotTrusted):
         name.put(kind)
+
+
+@over_all_transports
+@pytest.mark.parametrize("hangs", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_a_known_address_serves_while_the_name_server_is_down(kind, name, hangs):
+    puts = name.serve(HOSTS[0], name.own)
+    with connect(kind, f"https://db.test:{name.port}", tls=name.tls) as client:
+        client.create_lease(10)  # which reserves the one connection
+        name.hosts = []
+        if not hangs:
+            name.may_fail.set()
+        client.put("/new", "")
+    assert "/new" in puts
+
+
+@over_all_transports
+def test_a_request_that_cannot_be_repeated_passes_a_hung_address(kind, name):
+    puts = name.serve(HOSTS[1], name.own)
+    options = {"tls": name.tls, "spread": False, "attempt_timeout": 0.2}
+    with (
+        socket.create_server((HOSTS[0], name.port)),
+        connect(kind, f"https://db.test:{name.port}", **options) as client,
+    ):
+        client.call_etcd("kv/put", {})
+    assert "/v3/kv/put" in puts
 
 
 def test_a_family_that_has_served_counts_while_it_is_down():
