@@ -106,7 +106,7 @@ MUTANTS: Final = (
     Mutant(
         "connections: a known address is waited for despite a fresh answer",
         "client/network/transport.py",
-        "race([found.addErrback(hasten), without])",
+        "race(rivals)",
         "race([Deferred(), without])",
         tests=f"{_CONNECTIONS} -k slow_lookup",
     ),
