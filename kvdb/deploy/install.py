@@ -22,6 +22,7 @@ import shlex
 import stat
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime
 from enum import StrEnum
 from pathlib import Path
@@ -199,7 +200,8 @@ class Installer:
     def revert(self) -> None:
         """
         Restart the member with the configuration and units from before the last update.
-        What was edited by hand since that update is kept.
+        What was edited by hand since that update is kept.  That update may have changed
+        only an option, so the changes and the resulting release are reported.
 
         @raise DeployError: none are saved, or the member does not start.
         """
@@ -211,7 +213,12 @@ class Installer:
         saved = _read_saved(unfinished)
         for path in self._updated_paths():
             if path.name in saved:
-                write_file(path, self._reverted_text(path, saved), PUBLIC_MODE)
+                text = self._reverted_text(path, saved)
+                if _differs(path, text):
+                    self._report(f"Reverted {path}{_changes(path, text)}.")
+                write_file(path, text, PUBLIC_MODE)
+        if program := _program(read_text(self._on_disk(UNIT_DIRECTORY) / MEMBER_UNIT)):
+            self._report(f"The member's program is {program}.")
         self._start(restart=True)
         unfinished.unlink()
 
@@ -631,6 +638,22 @@ def _read_saved(path: Path) -> dict[str, str]:
         return dict(json.loads(read_text(path)))
     except (ValueError, TypeError):
         raise DeployError(f"{path} is damaged: remove it") from None
+
+
+def _changes(path: Path, text: str) -> str:
+    """Name the options that change if the file `path` gets `text`, after a colon."""
+    with suppress(DeployError):  # a damaged file is reverted all the same
+        if path.name == CONFIG_FILE:
+            old, new = (options.read_options(t, "") for t in (read_text(path), text))
+            if changes := options.differences(old, new):
+                return f": {'; '.join(changes)}"
+    return ""
+
+
+def _program(unit: str) -> str:
+    """Return the program that a unit starts; empty if it names none."""
+    found = re.search(r'^ExecStart="?(.*?)"?(?: --|$)', unit, re.MULTILINE)
+    return found[1] if found else ""
 
 
 def _differs(path: Path, text: str) -> bool:

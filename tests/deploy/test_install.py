@@ -348,7 +348,10 @@ def test_going_back_keeps_the_edits_since_the_update(system, admin, source, addr
     update(history=2, tick=50)
     config.write_text(config.read_text().replace("tick = 50", 'name = "edited"'))
     unit.write_text(unit.read_text().replace("[Service]", "[Service]\nNice=3"))
-    Installer(source, system, "/bin", datetime.now(UTC), print).revert()
+    said = []
+    Installer(source, system, "/bin", datetime.now(UTC), said.append).revert()
+    assert f"Reverted {config}: history: 2 -> 1." in said
+    assert any(one.startswith("The member's program is /") for one in said)
     del before["tick"]
     assert read_toml(config) == before | {"name": "edited"}
     assert "Nice=3" in unit.read_text()

@@ -51,6 +51,21 @@ def test_a_misplaced_nightly_backup_is_explained(tmp_path, record, table):
         read_record(path)
 
 
+def test_keep_release_is_in_the_file_only_where_it_is_set(tmp_path, record):
+    path, text = tmp_path / "cluster.toml", record_text(record)
+    assert "keep-release" not in text  # which kvdbctl 0.10.0 would refuse
+    path.write_text(f"{text}keep-release = true\n")
+    assert record_text(read_record(path)) == path.read_text()
+
+
+@pytest.mark.parametrize("before", ["format = ", "\n[[machines]]"])
+def test_a_misplaced_keep_release_is_explained(tmp_path, record, before):
+    path, text = tmp_path / "cluster.toml", record_text(record)
+    path.write_text(text.replace(before, f"keep-release = true\n{before}", 1))
+    with pytest.raises(DeployError, match="directly below"):
+        read_record(path)
+
+
 @pytest.mark.parametrize(
     "value", ['"5"', "5", "0", "1.5", "true", "[5]", '["a"]', "{a = 1}", "2026-12-17"]
 )

@@ -335,7 +335,10 @@ def _offer(
     must_ask = plan.outage and not options.allow_outage
     if must_ask and not confirm("Interrupt the service?", "--allow-outage"):
         return FAILED
-    return _execute(run, options.allow_outage or bool(plan.outage))
+    status = _execute(run, options.allow_outage or bool(plan.outage))
+    if status == DONE and has_changes and plan.pause:
+        note(plan.pause)
+    return status
 
 
 def _find() -> Path:
@@ -408,7 +411,7 @@ def _show(
 ) -> bool:
     """Print the plan and a restore's `data`, and return whether anything changes."""
     targets = rollout.targets
-    for text in plan.notes:
+    for text in filter(None, (*plan.notes, plan.pause)):
         note(text)
     if is_json(False):
         machines = [

@@ -159,8 +159,10 @@ class Plan:
     @ivar notes: remarks that call for no action.
     @ivar steps: the changes to the cluster as a whole, and to the record.
     @ivar outage: why the changes will interrupt the service; empty if they will not.
+    @ivar pause: how to finish or undo an upgrade that stays incomplete, if one does.
     """
 
     notes: list[str]
     steps: list[str]
     outage: str
+    pause: str = ""
