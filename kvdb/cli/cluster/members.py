@@ -11,6 +11,7 @@ import click
 from attrs import asdict
 
 from kvdb.cli.cluster.join_instructions import MAX_PORT, NewMember, print_instructions
+from kvdb.cli.cluster.last_of_release import warn_if_last_of_release
 from kvdb.cli.cluster.member_changes import (
     add_at,
     id_at,
@@ -229,8 +230,9 @@ def replace(
             urls = await machines.check(session, url, port, old=target)
             if is_replica is None:
                 is_replica = machines.was_replica(target, urls)
+        held = machines.held_urls() if machines else []
         new = await replace_member(
-            session, target, url, port, force, profile, is_replica
+            session, target, url, port, force, profile, is_replica, held
         )
         lines = [] if new.replaces is None else [f"member {new.replaces} is removed"]
         lines.append(_added(new))
@@ -286,6 +288,8 @@ def remove(target: int | str) -> Job:
     async def job(session: Session) -> None:
         node = target if isinstance(target, int) else await id_at(session, target)
         before = await session.client.members(of_leader=True) if machines else []
+        held = machines.held_urls() if machines else []
+        await warn_if_last_of_release(session, node, held)
         await session.client.remove_member(node)
         if machines:
             session.note(machines.keep([one.url for one in before if one.id != node]))
