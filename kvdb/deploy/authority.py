@@ -29,6 +29,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.hosts import address_of
 
+CA_NAME_PREFIX: Final = "kvdb CA "
+"""How the name of each CA that kvdb creates begins."""
+
 CLOCK_SKEW: Final = timedelta(days=1)
 """
 How long before its creation a certificate becomes valid.  This covers a machine whose
@@ -106,7 +109,7 @@ def new_authority(now: datetime, days: int) -> KeyPair:
     """Create a CA that is valid for `days`."""
     key = ec.generate_private_key(ec.SECP256R1())
     # Two CAs are trusted at once during a rotation, and are told apart by their names.
-    name = _subject(NameOID.COMMON_NAME, f"kvdb CA {secrets.token_hex(4)}")
+    name = _subject(NameOID.COMMON_NAME, CA_NAME_PREFIX + secrets.token_hex(4))
     builder = (
         _builder(name, key, now, now + timedelta(days=days), is_authority=True)
         .issuer_name(name)

@@ -13,6 +13,9 @@ from `init --from-machines` begins at PRESENT, and has `lost-ca.crt` in place of
 `old-ca.pem`.  The rotation of an expired CA also goes straight to PRESENT: that CA can
 sign nothing, and no new connection accepts what it has signed.
 
+A CA that is not among `Administrator.own_cas` has no bearing on the step.  It stays in
+`ca.crt` until DROP.
+
 Rule: the step follows from `ca.crt` and `ca.key`, and one atomic write begins the next
 one.  A rotation can therefore be continued after an interruption at any point.
 """
@@ -23,17 +26,19 @@ from datetime import timedelta
 from enum import IntEnum
 from typing import Final
 
-from kvdb.deploy.administrator import CA_KEY_FILE, Administrator
+from kvdb.deploy.administrator import (
+    CA_KEY_FILE,
+    LOST_CA_FILE,
+    NEW_CA_FILE,
+    OLD_CA_FILE,
+    Administrator,
+)
 from kvdb.deploy.authority import KeyPair, certificates_pem, new_authority, read_pair
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.files import PUBLIC_MODE, write_file
 from kvdb.deploy.probe import NoAnswer, Probe
 from kvdb.deploy.record import RECORD_FILE, Machine
-from kvdb.deploy.templates import CA_FILE
-
-NEW_CA_FILE: Final = "new-ca.pem"
-OLD_CA_FILE: Final = "old-ca.pem"
-LOST_CA_FILE: Final = "lost-ca.crt"
+from kvdb.deploy.templates import CA_FILE, ETC_DIRECTORY
 
 ROTATION_NOTICE: Final = timedelta(days=120)
 """How long before a CA expires the operator is asked to rotate it, at most."""
@@ -50,11 +55,11 @@ class Step(IntEnum):
 
 def current_step(admin: Administrator) -> Step:
     """Return the step of the rotation that is in progress."""
-    trusted = admin.trusted()
-    if len(trusted) == 1:
+    own = admin.own_cas()
+    if len(own) == 1:
         has_old = (admin.path / OLD_CA_FILE).exists() or _is_old_key_lost(admin)
         return Step.DROP if has_old else Step.NONE
-    return Step.PRESENT if admin.authority().certificate == trusted[-1] else Step.TRUST
+    return Step.PRESENT if admin.authority().certificate == own[-1] else Step.TRUST
 
 
 def is_adopting(admin: Administrator) -> bool:
@@ -74,12 +79,13 @@ def is_due(admin: Administrator) -> bool:
 
 def has_old_ca_expired(admin: Administrator) -> bool:
     """Whether the CA that a rotation is replacing is still listed, and has expired."""
-    old = admin.trusted()[:-1]
+    old = admin.own_cas()[:-1]
     return bool(old) and all(one.not_valid_after_utc <= admin.now for one in old)
 
 
 def advance(admin: Administrator) -> Step:
     """Begin the next step in which a valid CA signs, write all files, and return it."""
+    admin.guard_cas()
     _begin_next_step(admin)
     while admin.authority().has_expired(admin.now):
         _begin_next_step(admin)
@@ -93,8 +99,9 @@ def _begin_next_step(admin: Administrator) -> None:
     if step is Step.NONE:
         new = new_authority(admin.now, admin.record.ca_days)
         write_file(path / NEW_CA_FILE, new.certificate_pem + new.key_pem)
-        both = certificates_pem([signer.certificate, new.certificate])
-        write_file(path / CA_FILE, both, PUBLIC_MODE)
+        # `install` may take a directory that drops the last CA for an outdated copy.
+        trusted = certificates_pem([*admin.trusted(), new.certificate])
+        write_file(path / CA_FILE, trusted, PUBLIC_MODE)
     elif step is Step.TRUST:
         new = _saved(admin, NEW_CA_FILE)
         # The last step needs the old key to check that members refuse it.
@@ -176,4 +183,10 @@ def _why_unfinished(
 
 
 def _saved(admin: Administrator, name: str) -> KeyPair:
+    if not (admin.path / name).exists():
+        raise DeployError(
+            f"{admin.path / name} is missing: get it from the administrator who rotates"
+            f" the CA. If nobody does, delete the last CA from {admin.path / CA_FILE},"
+            f" and from {ETC_DIRECTORY}/{CA_FILE} on each machine"
+        )
     return read_pair(admin.path / name, admin.path / name)

@@ -29,6 +29,7 @@ from kvdb.deploy import machine_users, rotation
 from kvdb.deploy.administrator import (
     ADMIN_NAME,
     ADMIN_USER,
+    LOST_CA_FILE,
     Administrator,
     create_cluster,
 )
@@ -104,6 +105,7 @@ class Adoption:
         admin = self._begun() or create_cluster(
             self._path, record, self._now, self._inherit
         )
+        admin.check_cas()  # the directory of an earlier run may have been edited
         texts = (one.version for one in self._found.values())
         version = record_version(admin, parse_versions("\n".join(texts)), True)
         for remote in self._remotes.values():
@@ -175,7 +177,7 @@ class Adoption:
         """Give a new directory the old CAs, and the settings in the machines' units."""
         old = certificates_pem(common_authorities(list(self._found.values())))
         both = old + admin.authority().certificate_pem
-        write_file(admin.path / rotation.LOST_CA_FILE, old, PUBLIC_MODE)
+        write_file(admin.path / LOST_CA_FILE, old, PUBLIC_MODE)
         write_file(admin.path / CA_FILE, both, PUBLIC_MODE)
         for machine in admin.record.machines:
             path = admin.machine_path(machine)
