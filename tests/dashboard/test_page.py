@@ -182,6 +182,7 @@ def test_colours(calm: LocalCluster, browser: Any) -> None:
 def test_keyboard_navigation(calm: LocalCluster, page: Any) -> None:
     """From the top of the page to a written key, and opening and closing a dialog."""
     node = calm.nodes[1]
+    node.put("top", b"v")  # or a new key would begin in the only prefix of other tests
     page.goto(node.url + "/_/ui/")
     settle(page, "#/")
 
