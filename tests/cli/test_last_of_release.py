@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from kvdb.cli.cluster.last_of_release import warn_if_last_of_release
+from kvdb.client import Unavailable
 from kvdb.client.network.blocking import run
 
 OLD, NEW, SILENT = "0.9.0", "0.10.0", None
@@ -33,3 +34,10 @@ def test_the_removal_of_member_3(versions, held, warnings, is_warned):
     )
     run(warn_if_last_of_release(session, 3, held))
     assert session.note.called == is_warned
+
+
+def test_a_member_that_does_not_respond_leaves_the_outcome_to_the_removal():
+    session = Mock()
+    session.client.status = AsyncMock(side_effect=Unavailable("no response in time"))
+    run(warn_if_last_of_release(session, 3, ()))
+    assert not session.note.called
