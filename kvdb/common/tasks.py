@@ -4,7 +4,7 @@ Runs the coroutines that serve requests.
 Twisted's runner of coroutines needs a Deferred for each wait, which costs more CPU time
 than all the rest of a read.  A `Task` needs none.  Its coroutine may await:
 
-* other coroutines of this kind, such as `context.write(command)` or `turns.turn()`;
+* other coroutines of this kind, such as `context.barrier(request)` or `turns.turn()`;
 * `completion_of` a function that reports to a `Completion`;
 * `wait_for` a Deferred.
 

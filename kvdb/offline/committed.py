@@ -139,7 +139,10 @@ def committed_index(log: WriteAheadLog, store: Store) -> int:
 
 
 def commands_of(entry: Entry) -> list[Command]:
-    """Decode the commands of `entry`.  A membership change has none."""
+    """
+    Decode the commands of `entry`, including those whose permits are void.  A
+    membership change has none.
+    """
     if entry.type is not EntryType.NORMAL:
         return []
     return [decode_command(data)[1] for data in split_commands(entry.data)]

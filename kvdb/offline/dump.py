@@ -23,10 +23,12 @@ from kvdb.offline.remains import read_remains
 from kvdb.raft.confchange import as_v2, decode_conf_change
 from kvdb.raft.messages import Entry, EntryType
 from kvdb.store.access.account_change import ChangeAccounts
+from kvdb.store.access.permit import Permit
 from kvdb.store.codecs.command_codec import (
     decode_command,
     decode_member_change,
     split_commands,
+    split_permit,
 )
 from kvdb.store.commands import Add, Command, Delete, Put
 from kvdb.store.engine.base import EngineError
@@ -128,7 +130,8 @@ def _entry_line(entry: Entry, show_keys: bool) -> Line:
     if entry.type is EntryType.NORMAL:
         line["commands"] = [
             _command_line(decode_command(data)[1], show_keys)
-            for data in split_commands(entry.data)
+            | _permit_field(permit, show_keys)
+            for permit, data in map(split_permit, split_commands(entry.data))
         ]
         return line
     change = as_v2(decode_conf_change(entry))
@@ -168,6 +171,15 @@ def _command_line(command: Command, show_keys: bool) -> Line:
     if "lease_ids" in fields:
         fields["lease_ids"] = [f"{one:016x}" for one in fields["lease_ids"]]
     return line | fields
+
+
+def _permit_field(permit: Permit | None, show_keys: bool) -> Line:
+    if permit is None:
+        return {}
+    fields: Line = {"accounts_revision": permit.revision} | _lease_field(permit.lease)
+    if permit.lease:
+        fields["writable"] = [range_fields(one, show_keys) for one in permit.writable]
+    return {"permit": fields}
 
 
 def _transaction_fields(transaction: Transaction, show_keys: bool) -> Line:

@@ -115,6 +115,7 @@ def test_known_credentials_cost_no_deferred_and_no_task(login, name, monkeypatch
     token = shown.get(login)
     assert refusal(member, token or shown["token"], name) is None
     caller = Caller({"token": token} if token else {}, certificate_name="ann")
+    member.database.gives_permits = False
     at_barrier = member.services[f"etcdserverpb.{name}"](CALLS[name], caller)
     with monkeypatch.context() as patch:
         patch.setattr(Deferred, "__init__", None)

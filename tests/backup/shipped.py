@@ -8,12 +8,13 @@ from kvdb.node.backup.online import Backups
 from kvdb.offline.backups.point_in_time import rebuilt
 from kvdb.offline.committed import apply_entry
 from kvdb.raft.messages import Entry
-from kvdb.store.codecs.command_codec import encode_command, join_commands
+from kvdb.store.codecs.command_codec import join_commands
 from kvdb.store.commands import Put
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.pair_kinds import all_taken_over, pairs_taken_over
 from kvdb.store.store import Store
 from kvdb.store.store_state import STATE_KEY
+from tests.support.entries import encoded
 from tests.support.everything import CLUSTER_ID, MEMBERS
 
 OWNER = Owner(CLUSTER_ID, frozenset({11, 12}))
@@ -39,7 +40,7 @@ class Shipped:
     def write(self, *commands, skew_ms=0):
         self.now_ms += HOUR_MS
         time_ms = self.now_ms + skew_ms
-        data = join_commands(encode_command(5, 1, time_ms, one) for one in commands)
+        data = join_commands(encoded(5, 1, time_ms, one) for one in commands)
         self.append(Entry(1, self.store.applied_index + 1, data=data))
 
     def append(self, entry):
@@ -75,7 +76,7 @@ class Shipped:
 def one_by_one(store, entry, commands):
     """Apply each of `commands` as an entry of its own, and yield after each."""
     for command in commands:
-        data = join_commands([encode_command(5, 1, 0, command)])
+        data = join_commands([encoded(5, 1, 0, command)])
         store.apply([evolve(entry, index=store.applied_index + 1, data=data)])
         yield
 

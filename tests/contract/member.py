@@ -19,7 +19,7 @@ from kvdb.node.unreplicated import apply_now
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
 from kvdb.store.access.account_change import KeyRight
-from kvdb.store.commands import Command, GrantLease, Put
+from kvdb.store.commands import Command, GrantLease, Put, Reason
 from tests.contract.paths import JSON_ADDRESSES, LEASE, Path
 from tests.etcd.streams import call
 from tests.support.access_files import Beside, cheap
@@ -84,6 +84,7 @@ class Follower(LocalDatabase):
         applied.
     @ivar failures: the errors with which every `barrier` or every `write` fails.
     @ivar steps: which of `barrier` and `write` were asked for.
+    @ivar writes: the number of written commands, apart from those with void permits.
     @ivar trace: see `Path.trace`.
     @ivar has_elections: whether the term changes during every barrier and write.
     """
@@ -94,6 +95,7 @@ class Follower(LocalDatabase):
         self.unapplied: list[Command] = []
         self.failures: dict[str, Exception] = {}
         self.steps: set[str] = set()
+        self.writes = 0
         self.trace: set[str] = set()
         self.current_term = 2
         self.has_elections = False
@@ -109,21 +111,26 @@ class Follower(LocalDatabase):
         self.lease_expiry.applied()
         return outcome
 
-    def write(self, command):
+    def write_with(self, command, permit):
         self.trace.add(type(command).__name__)
-        return deferLater(self.clock, 0, self._complete, "write", command)
+        return deferLater(self.clock, 0, self._write, command, permit)
+
+    def _write(self, command, permit):
+        self._complete("write")
+        outcome = self.apply_with(command, permit, 1000)
+        self.writes += outcome.reason is not Reason.VOID_PERMIT
+        return outcome
 
     def read_barrier(self):
         return deferLater(self.clock, 0, self._complete, "barrier")
 
-    def _complete(self, step: str, *commands: Command) -> Any:
+    def _complete(self, step: str) -> None:
         self.steps.add(step)
         if step in self.failures:
             raise self.failures[step]
         self.current_term += self.has_elections
         unapplied, self.unapplied = self.unapplied, []
         self.apply(*unapplied)
-        return self.apply(*commands)
 
     def position(self):
         return super().position()._replace(term=self.current_term)
@@ -154,7 +161,9 @@ class Member:
     A server with `DATA`, and the client of one path.
 
     @param access: `open` for no access control; else where the users `root` and `user`
-        are defined, in the `accounts` of the store or in an access `file`.
+        are defined, in the `accounts` of the store or in an access `file`.  With
+        `permits` they are accounts too, and the member has caught up and knows the
+        password of `user`, so that it can give permits.
     @param rights: of `user`, as in `Path.needs`.  `read:PREFIX*` stands for a part of
         the prefix that has none of the keys in `DATA`.
     """
@@ -165,6 +174,7 @@ class Member:
         self.path, self.transport, self.access = path, transport, access
         self.clock = Clock()
         self.database = Follower(self.clock)
+        self.database.gives_permits = access == "permits"
         self.database.apply(*DATA)
         guard = None
         if access != "open":
@@ -172,7 +182,7 @@ class Member:
             guard = Guard(
                 rules, self.clock, Beside().run, bytes, revoked=lambda why: None
             )
-        if access == "accounts":
+        if access in ("accounts", "permits"):
             self.database.apply(*account_changes({"user": _grants(rights)}))
         if path.store_format is not None:
             self.database.store.format_version = path.store_format
@@ -183,10 +193,13 @@ class Member:
     def _fill_caches(self) -> None:
         if self.path.is_etcd:
             self._grpc("KV/Range", {"key": b"/a/1"}, "root")  # caches the header
+        if self.access == "permits":
+            self._grpc("KV/Range", {"key": b"/a/1"}, "user")
         if self.path.is_repeated:
             self.ask("root")
         self.database.trace.clear()
         self.database.steps.clear()
+        self.database.writes = 0
 
     def ask(self, user: str | None = "user") -> Answer:
         """Send the request of the path, as this user or without credentials."""

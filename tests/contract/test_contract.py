@@ -7,6 +7,8 @@ The contract, checked for each path and transport; see `tests.contract`.
   transaction: each is withheld in turn, with the access file and with accounts.
 * Unless it asks for a stale read, it sees every earlier write and revocation: the
   member applies them only during a read barrier or a write.
+* A frequent write carries a permit instead of passing a read barrier.  Any change of
+  the accounts that the member lacks voids it, and the request is then checked again.
 * A read that waits for its turn is checked again afterwards.
 * Each failure of the database becomes the same error on every path.
 * The response has the current revision, and in etcd's API the current term: both change
@@ -34,11 +36,25 @@ from kvdb.store.access.account_change import (
     KeyGrant,
     KeyRight,
 )
+from kvdb.store.commands import Put
 from kvdb.store.store_reads import StoreReads
 from tests.contract.member import CHANGES, Member
-from tests.contract.paths import ETCD, HTTP, PATHS, READ, STALE, WRITE
+from tests.contract.paths import (
+    ETCD,
+    HTTP,
+    LEASE,
+    PATHS,
+    READ,
+    STALE,
+    USES_LEASE,
+    WRITE,
+)
+from tests.support.access_files import cheap
 
-ACCESS = ("open", "file", "accounts")
+ACCESS = ("open", "file", "accounts", "permits")
+
+REVOCATION = ChangeAccounts(AccountChange.REVOKE_ROLE, b"user", b"user")
+OTHER_CHANGE = ChangeAccounts(AccountChange.ADD_ROLE, b"other")
 
 FAILURES = {
     database.Unavailable: (503, Code.UNAVAILABLE, "the reason"),
@@ -100,10 +116,9 @@ def served(member):
 
 def assert_refused(member, user, statuses):
     """The request fails with one of these statuses, and nothing is applied or sent."""
-    member.database.steps.clear()
     answer = member.ask(user)
     assert answer.status in statuses, (member.access, answer)
-    assert "write" not in member.database.steps
+    assert not member.database.writes
     if member.path.is_etcd:
         assert answer.body == []
     else:
@@ -151,11 +166,13 @@ def test_every_permission_is_required(path, start):
     """That they are also sufficient is checked wherever a request is `served`."""
     needs = path.needs.split()
     denied = [Code.PERMISSION_DENIED if path.is_etcd else 403]
-    for access in ("file", "accounts"):
+    for access in ("file", "accounts", "permits"):
         assert_refused(start(access), None, [Code.INVALID_ARGUMENT, 401])
         for need in needs:
             rights = [one for one in needs if one != need] + almost(need)
-            assert_refused(start(access, rights), "user", denied)
+            member = start(access, rights)
+            assert_refused(member, "user", denied)
+            assert "write" not in member.database.steps, "a known refusal in the log"
 
 
 def almost(need):
@@ -169,10 +186,76 @@ def almost(need):
 
 @for_paths(lambda path: path.kind is not STALE and path.needs not in ("", "admin"))
 def test_a_lagging_member_honors_a_revocation(path, start):
-    member = start("accounts")
-    revocation = ChangeAccounts(AccountChange.REVOKE_ROLE, b"user", b"user")
-    member.database.unapplied = [revocation]
-    assert_refused(member, "user", [Code.PERMISSION_DENIED if path.is_etcd else 403])
+    for access in ("accounts", "permits"):
+        member = start(access)
+        member.database.unapplied = [REVOCATION]
+        assert_refused(member, "user", [denial_on(path)])
+        is_void = access == "permits" and path.has_permit
+        assert member.database.permits == [False] * is_void
+
+
+def denial_on(path):
+    return Code.PERMISSION_DENIED if path.is_etcd else 403
+
+
+# Permits.
+
+
+@for_paths(lambda path: path.kind is WRITE)
+def test_a_frequent_write_has_a_permit_instead_of_a_barrier(path, start):
+    member = start("permits")
+    served(member)
+    assert member.database.permits == [True] * path.has_permit
+    assert ("barrier" in member.database.steps) != path.has_permit
+
+
+@for_paths(lambda path: path.has_permit)
+def test_a_write_whose_permit_is_void_is_applied_once_without_one(start):
+    current, lagging = start("permits"), start("permits")
+    current.database.apply(OTHER_CHANGE)
+    lagging.database.unapplied = [OTHER_CHANGE]
+    assert served(lagging) == served(current)
+    assert lagging.database.permits == [False]
+    assert lagging.database.writes == current.database.writes
+    assert "barrier" in lagging.database.steps
+
+
+@for_paths(lambda path: path.has_permit and path.needs)
+def test_a_lagging_member_honors_a_new_permission_at_once(path, start):
+    """Each permission is withheld in turn, because some are checked by the handler."""
+    needs = path.needs.split()
+    for need in needs:
+        member = start("permits", [one for one in needs if one != need])
+        grant = ChangeAccounts(AccountChange.GRANT_ROLE, b"user", b"root")
+        member.database.unapplied = [grant]
+        served(member)
+
+
+@for_paths(lambda path: path.has_permit)
+def test_a_lagging_member_honors_a_new_password(path, start):
+    member = start("permits")
+    secret = cheap(b"new").encode()
+    change = ChangeAccounts(AccountChange.SET_SECRET, b"user", secret=secret)
+    member.database.unapplied = [change]
+    assert_refused(member, "user", [Code.UNAUTHENTICATED if path.is_etcd else 401])
+    assert member.database.permits == [False]
+
+
+@for_paths(lambda path: path.has_permit and USES_LEASE in path.needs)
+def test_a_lagging_member_honors_a_foreign_key_of_the_lease(path, start):
+    for key in (b"/", b"/k/1", b"/z"):  # before, among and after the user's ranges
+        member = start("permits")
+        member.database.unapplied = [Put(key, b"", lease=LEASE)]
+        assert_refused(member, "user", [denial_on(path)])
+        assert member.database.permits == [False]
+
+
+@for_paths(lambda path: path.has_permit)
+def test_a_write_with_an_unknown_outcome_is_not_repeated(path, start):
+    member = start("permits")
+    member.database.failures = {"write": database.OutcomeUnknown("the reason")}
+    assert member.ask("user").status == (Code.UNAVAILABLE if path.is_etcd else 504)
+    assert member.database.steps == {"write"}
 
 
 # Waits.

@@ -85,7 +85,7 @@ def filled(kind: Any, depth: int = 3) -> Any:
 
 
 class Lagging:
-    """A member whose read barrier brings the changes that it lacks."""
+    """A member whose read barriers and permits bring the changes that it lacks."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -93,9 +93,19 @@ class Lagging:
         self.missing: list[ChangeAccounts] = []
         self.barrier = self.database.read_barrier
         self.database.read_barrier = self.catch_up  # type: ignore[method-assign]
+        self.write_with = self.database.write_with
+        vars(self.database)["write_with"] = self.catch_up_and_write
 
     def catch_up(self) -> Deferred[None]:
+        self._apply_missing()
+        return self.barrier()
+
+    def catch_up_and_write(self, command, permit):
+        if permit is not None:
+            self._apply_missing()
+        return self.write_with(command, permit)
+
+    def _apply_missing(self) -> None:
         missing, self.missing = self.missing, []
         for command in missing:
             self.database.write(command)
-        return self.barrier()

@@ -33,12 +33,229 @@ class Mutant:
 
 
 _CONNECTIONS: Final = "tests/client/connections"
+_CONTRACT: Final = "tests/contract"
+_CONTACT: Final = "tests/node/health/test_contact.py"
+_PERMITS: Final = "tests/rights/test_permits.py"
+_STORED_PERMITS: Final = "tests/store/access/test_permit.py"
 _REJOINS: Final = "tests/simulation/test_rejoins.py"
 _WEIGHING: Final = "tests/node/writes/test_weighing.py"
 _LINK_ROOM: Final = "tests/node/writes/test_link_room.py"
 _REMEMBERED: Final = "tests/access/test_remembered_tokens.py"
 
 MUTANTS: Final = (
+    # Permits.
+    Mutant(
+        "permits: a lagging member refuses a transaction by stale rules",
+        "rest/writes.py",
+        "            await context.recheck(request)  # the permission may just have been granted\n",
+        "",
+        tests=f"{_CONTRACT} -k new_permission",
+    ),
+    Mutant(
+        "permits: a transaction that only reads skips the barrier",
+        "rest/context.py",
+        "        if request.permit_revision:\n"
+        "            return self.recheck(request)  # which begins with the barrier\n"
+        "        if request.has_passed_barrier:",
+        "        if request.has_passed_barrier or request.permit_revision:",
+        tests=f"{_CONTRACT} -k like_a_current_one",
+    ),
+    Mutant(
+        "permits: a response without a write is not confirmed",
+        "rest/dispatch.py",
+        "                if request.permit_revision:\n",
+        "                if False:\n",
+        tests=f"{_PERMITS} -k forgets",
+    ),
+    Mutant(
+        "permits: later commands of a request have a permit too",
+        "rest/writes.py",
+        "            request.permit_revision, request.has_passed_barrier = 0, True\n",
+        "",
+        tests=f"{_PERMITS} -k later_commands",
+    ),
+    Mutant(
+        "permits: every permit is valid",
+        "store/store_reads.py",
+        "        if permit.revision != self.accounts.state.revision:",
+        "        if False:",
+        seed=41,
+    ),
+    Mutant(
+        "permits: only a revocation voids a permit",
+        "store/store_reads.py",
+        "        if permit.revision != self.accounts.state.revision:",
+        "        if permit.revision < self.accounts.state.revoked:",
+        tests=f"{_STORED_PERMITS} -k rotation",
+    ),
+    Mutant(
+        "permits: a permit is tested once for its entry",
+        "store/store.py",
+        "                if permit is not None and not honors(permit):",
+        "                if permit is not None and permit.revision != accounts.revision:",
+        tests=f"{_STORED_PERMITS} -k own_command",
+    ),
+    Mutant(
+        "permits: only the proposer checks the lease",
+        "store/store_reads.py",
+        "        return self._honors(permit, self._batch)",
+        "        return self._honors(Permit(permit.revision), self._batch)",
+        tests=f"{_CONTRACT} -k foreign_key",
+    ),
+    Mutant(
+        "permits: the proposer does not check the lease",
+        "rights/permits.py",
+        "permit if database.store.honors_quickly(permit) else None",
+        "permit",
+        tests=f"{_CONTRACT} -k every_permission",
+    ),
+    Mutant(
+        "permits: the last gap of a lease is not searched",
+        "store/leases.py",
+        "        return not any(batch.scan(low, high))",
+        "        return True",
+        tests=f"{_STORED_PERMITS} -k outside",
+    ),
+    Mutant(
+        "permits: an HTTP write is repeated without checks",
+        "rest/writes.py",
+        "    await context.recheck(request)\n    return await commit",
+        "    request.permit_revision = 0\n    return await commit",
+        tests=f"{_CONTRACT} -k honors_a_revocation",
+    ),
+    Mutant(
+        "permits: a gRPC write is repeated without checks",
+        "etcd/backend.py",
+        "no longer be a user's\n            return after_barrier()",
+        "no longer be a user's\n            return Pending(write, respond)",
+        tests=f"{_CONTRACT} -k honors_a_revocation",
+    ),
+    Mutant(
+        "permits: a write without a permit is checked without the barrier",
+        "rest/authorization.py",
+        "request.permit_revision, is_recheck = 0, False",
+        "request.permit_revision = 0",
+        tests=f"{_PERMITS} -k slow_body",
+    ),
+    Mutant(
+        "permits: a write with an unknown outcome is repeated",
+        "rest/writes.py",
+        "        outcome: Outcome = await completion_of(write)\n        if outcome",
+        "        try:\n"
+        "            outcome = await completion_of(write)\n"
+        "        except Exception:\n"
+        "            outcome = Outcome(3, reason=Reason.VOID_PERMIT)\n"
+        "        if outcome",
+        tests=f"{_CONTRACT} -k unknown_outcome",
+    ),
+    Mutant(
+        "permits: a slow body takes the newest revision",
+        "rest/dispatch.py",
+        "            if not revision or revision != permit_revision(context.database, guard):",
+        "            if revision:\n"
+        "                request.permit_revision = guard.accounts_revision\n"
+        "            else:",
+        tests=f"{_PERMITS} -k slow_body",
+    ),
+    Mutant(
+        "permits: a member gives permits before it has caught up",
+        "rights/accounts.py",
+        "now.is_enabled and self._has_caught_up",
+        "now.is_enabled",
+        tests=f"{_PERMITS} -k caught_up",
+    ),
+    Mutant(
+        "permits: a member gives permits in an earlier format",
+        "rights/permits.py",
+        "database.store.known_version < PERMITS or ",
+        "",
+        tests=f"{_PERMITS} -k earlier_format",
+    ),
+    Mutant(
+        "permits: an unhealthy member gives permits",
+        "node/node.py",
+        "not self.health.ruled_out and self.contact.is_in_touch",
+        "self.contact.is_in_touch",
+        tests=_CONTACT,
+    ),
+    Mutant(
+        "permits: a leader that is cut off gives permits",
+        "node/health/contact.py",
+        "result is VoteResult.WON",
+        "True",
+        tests=_CONTACT,
+    ),
+    Mutant(
+        "permits: a follower that is cut off gives permits",
+        "node/health/contact.py",
+        "else self._raft.hears_leader",
+        "else True",
+        tests=_CONTACT,
+    ),
+    Mutant(
+        "permits: the end of an unknown lease gets a permit",
+        "node/requests.py",
+        "is_unknown or self.holds_writes_back()",
+        "self.holds_writes_back()",
+        tests=_CONTACT,
+    ),
+    Mutant(
+        "permits: a deletion gets a permit in an overload",
+        "node/requests.py",
+        "is_unknown or self.holds_writes_back()",
+        "is_unknown",
+        tests=_CONTACT,
+    ),
+    Mutant(
+        "permits: the audit log keeps the user of a void HTTP write",
+        "rest/authorization.py",
+        "            request.action.user = None\n",
+        "            pass\n",
+        tests=f"{_PERMITS} -k audit",
+    ),
+    Mutant(
+        "permits: the audit log keeps the user of a void gRPC write",
+        "etcd/backend.py",
+        "caller.action.user = None",
+        "pass",
+        tests=f"{_PERMITS} -k audit",
+    ),
+    Mutant(
+        "permits: ranges of any length enter the log",
+        "rights/permits.py",
+        "        > MAX_PERMIT_BYTES\n",
+        "        < 0\n",
+        tests=f"{_PERMITS} -k within_limits",
+    ),
+    Mutant(
+        "permits: a void deletion is planned",
+        "store/applying/preparation.py",
+        " and (permit is None or honors(permit))",
+        "",
+        tests=f"{_STORED_PERMITS} -k not_planned",
+    ),
+    Mutant(
+        "permits: a void outcome is not hashed",
+        "store/store.py",
+        "                    rolling_hash.fold(_hashed_part(VOID))\n",
+        "",
+        tests=f"{_STORED_PERMITS} -k hash",
+    ),
+    Mutant(
+        "permits: setting the key of tokens advances the revision",
+        "store/access/accounts.py",
+        "evolve(self.state, token_key=command.secret))\n",
+        "evolve(self.state, token_key=command.secret))\n"
+        "            self._advance_revision(batch)\n",
+        tests=f"{_STORED_PERMITS} -k advance",
+    ),
+    Mutant(
+        "permits: any command can have a permit",
+        "store/codecs/command_codec.py",
+        "    if operation not in _PERMITTED:",
+        "    if False:",
+        tests=f"{_STORED_PERMITS} -k malformed",
+    ),
     # The client's connections.
     Mutant(
         "connections: other calls take the connection of renewals",
@@ -1850,8 +2067,8 @@ MUTANTS: Final = (
     Mutant(
         "rights are not checked again after the read barrier",
         "rest/dispatch.py",
-        "                if guard is not None and guard.generation != request.generation:\n",
-        "                if guard is not None and guard.generation < request.generation:\n",
+        "if guard is not None and guard.generation != request.generation:",
+        "if guard is not None and guard.generation < request.generation:",
         tests="tests/http/test_heads.py",
     ),
     Mutant(
@@ -1968,7 +2185,7 @@ MUTANTS: Final = (
     Mutant(
         "access: the keys of a transaction are not checked",
         "rest/handlers/transactions.py",
-        "check_right(request.principal, need)",
+        "await require(context, request, wanted.needs)",
         "pass",
         tests="tests/rest/handlers/test_leases.py",
     ),
@@ -2700,9 +2917,9 @@ MUTANTS: Final = (
     ),
     Mutant(
         "shortcut: an update uses a lease without permission",
-        "etcd/transactions/txn.py",
-        "backend.change(caller, needs, write, (put.lease,))",
-        "backend.change(caller, needs, write)",
+        "rights/lease_rights.py",
+        "(command.lease,) if command.lease and not command.ttl else ()",
+        "()",
         tests="tests/contract -k update",
     ),
     Mutant(

@@ -19,6 +19,7 @@ from kvdb.raft.messages import (
     EntryType,
 )
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.permit import Permit
 from kvdb.store.codecs.command_codec import encode_member_change
 from kvdb.store.commands import (
     Command,
@@ -42,7 +43,7 @@ from kvdb.store.transaction import (
     Transaction,
 )
 from tests.offline.member import backup_of, digest_of, fingerprint, make_member
-from tests.support.entries import TIME_MS, entry
+from tests.support.entries import TIME_MS, Permitted, entry
 from tests.support.stopped import read_directory
 
 COMMANDS: list[Command] = [
@@ -193,6 +194,25 @@ def test_leases_and_transactions(tmp_path: Path) -> None:
     [key] = [line for line in lines if line["what"] == "key"]
     assert key["lease"] == lease
     assert "hidden" not in json.dumps(lines)
+    assert "secret" not in json.dumps(list(dump(str(member), show_keys=False)))
+
+
+def test_permits(tmp_path: Path) -> None:
+    leased = Permit(1, 0xABC, [with_prefix(b"/secret/")])
+    commands = [Permitted(Permit(2), Put(b"/a", b"")), Permitted(leased, Delete(b"/b"))]
+    member = make_member(tmp_path / "m", commands, applied=0)
+    lines = list(dump(str(member), show_keys=True))
+    assert [
+        one["commands"][0]["permit"] for one in lines if one["what"] == "entry"
+    ] == [
+        {"accounts_revision": 2},
+        {
+            "accounts_revision": 1,
+            "lease": "0000000000000abc",
+            "writable": [{"start": "/secret/", "end": "/secret0"}],
+        },
+    ]
+    assert [one for one in lines if one["what"] == "key"] == []
     assert "secret" not in json.dumps(list(dump(str(member), show_keys=False)))
 
 

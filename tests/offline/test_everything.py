@@ -215,7 +215,7 @@ def test_the_questions_concern_everything(made: Path) -> None:
     found = answers(made, 3)
     assert found["auth/status"]["enabled"]
     assert found["auth/user/list"] == {"users": ["ann", "bob", "root"]}
-    assert len(found["keys"]) == 9
+    assert len(found["keys"]) == 10
     assert [len(found[f"lease {lease}"][1]) for lease in (3, 4)] == [2, 1]
     assert found["a retry"][0] == 204
     assert found["no right"] == 403
@@ -271,3 +271,9 @@ def test_a_new_cluster_without_accounts(made: Path, tmp_path: Path) -> None:
             kinds = {kind_of(key).name for key, _ in store.engine.scan(b"", b"\xff")}
             assert not kinds & {"accounts", "user", "role"}
             assert [*store.engine.scan(b"k", b"l")] == keys
+
+
+def test_only_the_command_with_a_valid_permit_has_had_an_effect(made: Path) -> None:
+    with store_of(made) as store:
+        assert store.get(b"/app/permitted") is not None
+        assert store.get(b"/app/session") is not None

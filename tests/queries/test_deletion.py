@@ -14,7 +14,7 @@ from kvdb.common.lanes import Turns
 from kvdb.common.tasks import start
 from kvdb.database import DatabaseError, NoSpaceForHistory, OutcomeUnknown, Unavailable
 from kvdb.queries import deletion as deletion_module
-from kvdb.queries.deletion import Deletions, delete_range, end_lease
+from kvdb.queries.deletion import Deletions, delete_range
 from kvdb.store.commands import (
     Command,
     EndLease,
@@ -25,6 +25,7 @@ from kvdb.store.commands import (
 )
 from kvdb.store.transaction import Transaction
 from tests.support.deletion_limits import limit_deletions
+from tests.support.lease_ends import end_lease
 from tests.support.local_database import LocalDatabase
 
 LIMIT = 200

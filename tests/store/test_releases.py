@@ -81,7 +81,7 @@ class Rows(SynchronousTestCase):
         self.assertEqual(decoded, with_leases)
         examples = [*EXAMPLES.values(), with_ttl, with_leases]
         encoded = {encode_command(0, 0, 0, one)[24] for one in examples}
-        self.assertEqual(encoded, set(CommandType))
+        self.assertEqual(encoded, set(CommandType) - {CommandType.PERMIT})
 
     def test_each_part_of_a_command_has_one(self) -> None:
         self.assertEqual(set(OPERATIONS), set(get_args(Operation)))

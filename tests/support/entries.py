@@ -14,11 +14,13 @@ from kvdb.raft.messages import (
     ConfState,
     Entry,
 )
+from kvdb.store.access.permit import Permit
 from kvdb.store.codecs.command_codec import (
     Judged,
     encode_command,
     encode_member_change,
     join_commands,
+    with_permit,
 )
 from kvdb.store.commands import Command, Member, Outcome
 from kvdb.store.store import Store
@@ -28,11 +30,27 @@ TIME_MS: Final = 1_700_000_000_000
 FIRST: Final = Member(1, "http://a:1")
 
 
+@define(slots=True)
+class Permitted:
+    """A command with a permit, which the functions here take in place of a command."""
+
+    permit: Permit
+    command: Command
+
+
+def encoded(session: int, sequence: int, time_ms: int, command) -> bytes:
+    """Like `encode_command`, also for a `Permitted`."""
+    if not isinstance(command, Permitted):
+        return encode_command(session, sequence, time_ms, command)
+    data = encode_command(session, sequence, time_ms, command.command)
+    return with_permit(data, command.permit)
+
+
 def entry(index: int, command: Command | None) -> Entry:
     """A committed entry; empty for None."""
     data = b""
     if command is not None:
-        made = encode_command(SESSION, index, TIME_MS + index, command)
+        made = encoded(SESSION, index, TIME_MS + index, command)
         data = join_commands([made])
     return Entry(1, index, data=data)
 
@@ -40,7 +58,7 @@ def entry(index: int, command: Command | None) -> Entry:
 def together(index: int, *commands: Command) -> Entry:
     """A committed entry with several commands."""
     made = [
-        encode_command(SESSION, 100 * index + place, TIME_MS + index, command)
+        encoded(SESSION, 100 * index + place, TIME_MS + index, command)
         for place, command in enumerate(commands)
     ]
     return Entry(1, index, data=join_commands(made))

@@ -40,6 +40,7 @@ from kvdb.store.access.account_change import (
     KeyGrant,
     KeyRight,
 )
+from kvdb.store.access.permit import Permit
 from kvdb.store.codecs.command_codec import encode_member_change
 from kvdb.store.commands import (
     Add,
@@ -79,7 +80,7 @@ from kvdb.wal.instance import InstanceFile
 from kvdb.wal.log import WalIdentity, WriteAheadLog
 from tests.support.access_files import Beside
 from tests.support.accounts import account_changes
-from tests.support.entries import TIME_MS, entry
+from tests.support.entries import TIME_MS, Permitted, entry
 from tests.support.local_database import Reply, Server
 
 CLUSTER_ID: Final = 0x1234567
@@ -92,6 +93,9 @@ SEGMENT_BYTES: Final = 1 << 20
 """Less than by default: free space in the last one takes time to read."""
 
 TTL: Final = 60
+ACCOUNTS_REVISION: Final = 22
+"""The revision of the accounts after all of their changes."""
+
 RETRIED: Final = Put(b"/app/retried", b"first", idempotency_key=b"token")
 
 _K = AccountChange
@@ -152,6 +156,10 @@ def _keys() -> list[Command]:
         Add(b"/app/count", -7, b"addition"),
         Transaction(created_lease=0x7E, ttl=60),
         Transaction(ended_lease=0x7E),
+        RecordVersion(11),
+        Permitted(Permit(ACCOUNTS_REVISION), Put(b"/app/permitted", b"")),
+        Permitted(Permit(ACCOUNTS_REVISION - 1), Delete(b"/app/permitted")),
+        Permitted(Permit(ACCOUNTS_REVISION, 4, [with_prefix(b"/b")]), EndLease(4)),
         EndLease(5),
         RETRIED,
         Put(b"/app/retried", b"second"),

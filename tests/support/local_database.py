@@ -23,6 +23,7 @@ from kvdb.database import (
     NodeStatus,
     Position,
     UnknownMember,
+    nothing_to_withdraw,
 )
 from kvdb.http.responses import REASONS
 from kvdb.http.site import Site
@@ -32,7 +33,8 @@ from kvdb.node.unreplicated import Unreplicated, apply_now
 from kvdb.node.watches import Watches
 from kvdb.rest.context import RestSettings
 from kvdb.rest.server import make_site
-from kvdb.store.commands import Command, Member, Outcome
+from kvdb.store.access.permit import Permit
+from kvdb.store.commands import Command, Member, Outcome, Reason
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.store import Store
 
@@ -60,6 +62,8 @@ class LocalDatabase(Unreplicated):
     @ivar failure: raised by every call, if set.
     @ivar held: writes that wait while `hold` is set.
     @ivar outcomes: of all writes.
+    @ivar gives_permits: whether the member is in touch, so that writes get permits.
+    @ivar permits: for each write with a permit, whether that was valid.
     @ivar asked: the requested membership changes.
     @ivar promoted: members for which `was_promoted` is true.
     @ivar full: whether the disk is full.
@@ -78,6 +82,8 @@ class LocalDatabase(Unreplicated):
         self.outcomes: list[Outcome] = []
         self.asked: list[tuple[Any, ...]] = []
         self.barriers = 0
+        self.gives_permits = True
+        self.permits: list[bool] = []
         self.time_ms = 0
         clock = clock or Clock()
         super().__init__(
@@ -98,13 +104,34 @@ class LocalDatabase(Unreplicated):
         return succeed(value)
 
     def write(self, command: Command) -> Deferred[Outcome]:
+        return self.write_with(command, None)
+
+    def write_with(self, command: Command, permit: Permit | None) -> Deferred[Outcome]:
+        """Like `write`, for a command that may have a permit."""
         outcome = None
         if self.failure is None:
-            outcome = apply_now(self.store, command, 1, self.time_ms)
-            self.watches.applied()
-            self.lease_expiry.applied()
+            outcome = self.apply_with(command, permit, self.time_ms)
             self.outcomes.append(outcome)
         return self._answer(outcome)
+
+    def apply_with(self, command: Command, permit: Permit | None, time_ms: int):
+        """Apply a command as an entry of the log, and return its outcome."""
+        outcome = apply_now(self.store, command, 1, time_ms, permit)
+        if permit is not None:
+            self.permits.append(outcome.reason is not Reason.VOID_PERMIT)
+        self.watches.applied()
+        self.lease_expiry.applied()
+        return outcome
+
+    def write_for(self, command, caller, deadline=None, permit=None):
+        if permit is None:
+            return super().write_for(command, caller, deadline)
+        written = self.write_with(command, permit)
+        written.addCallbacks(caller.callback, lambda why: caller.errback(why.value))
+        return nothing_to_withdraw
+
+    def is_in_touch(self) -> bool:
+        return self.gives_permits and not self.health.ruled_out
 
     def read_barrier(self) -> Deferred[None]:
         self.barriers += 1

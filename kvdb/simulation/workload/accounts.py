@@ -40,9 +40,9 @@ def enable_accounts(node: Node) -> None:
 
 
 def add_guest(node: Node, keys: KeyRange) -> None:
-    """Have `node` propose the commands that add the user guest, who may read `keys`."""
+    """Have `node` propose the commands that add the user guest, who may use `keys`."""
     _add_user(node, GUEST)
-    grant = KeyGrant(keys, KeyRight.READ)
+    grant = KeyGrant(keys, KeyRight.READ_WRITE)
     node.write(ChangeAccounts(AccountChange.GRANT_KEYS, GUEST, grant=grant))
 
 

@@ -1,1 +1,1 @@
-"""The replicated users and roles, and the command that changes them."""
+"""The replicated users and roles, the command that changes them, and permits."""

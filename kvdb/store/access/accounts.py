@@ -77,7 +77,8 @@ class AccountState:
     """
     The state of access control that belongs to no single user or role.
 
-    @ivar revision: a counter of the changes to users and roles.
+    @ivar revision: a counter of the changes to users and roles, which permits refer to.
+        Setting `token_key` must not advance it, because backups leave that key out.
     @ivar revoked: the value of `revision` at the last change that may have removed a
         permission.
     @ivar token_key: the key that signs authentication tokens; empty until the first

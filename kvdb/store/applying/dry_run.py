@@ -35,7 +35,7 @@ SAMPLED_KEYS: Final = 16
 so many.  Reading all would add almost half to the time of ending the lease."""
 
 
-class _ImpatientBatch(WriteBatch):
+class ImpatientBatch(WriteBatch):
     """An empty batch, whose scans give up after `MAX_SKIPPED_RECORDS`."""
 
     __slots__ = ()
@@ -78,7 +78,7 @@ def dry_run(keys: Keyspace, command: Command, version: int, tally: Tally) -> Wor
     @raise TooManyTombstones: a range has many keys that were deleted earlier.
     """
     # With a batch and a cache of its own, a dry run cannot affect what is applied.
-    keys = evolve(keys, batch=_ImpatientBatch(keys.batch.engine), recent=RecordCache())
+    keys = evolve(keys, batch=ImpatientBatch(keys.batch.engine), recent=RecordCache())
     match command:
         case Delete(key=key):
             if record := keys.current(b"k" + key):

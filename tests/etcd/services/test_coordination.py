@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from kvdb.common.tasks import start
 from kvdb.database import CompactedRevision
 from kvdb.etcd.backend import Backend
-from kvdb.etcd.calls import Caller
+from kvdb.etcd.calls import Caller, response_of
 from kvdb.etcd.errors import error_of
 from kvdb.etcd.messages import (
     CampaignRequest,
@@ -53,7 +53,7 @@ class World:
     def begin(self, done: Deferred[Any]) -> list[Any]:
         """A list that gets the result, or the text of the error."""
         results: list[Any] = []
-        (done if isinstance(done, Deferred) else start(done)).addBoth(results.append)
+        start(response_of(done)).addBoth(results.append)
         self.run(0.1)
         return results
 

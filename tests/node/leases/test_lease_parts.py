@@ -4,7 +4,6 @@ import pytest
 
 from kvdb.common.key_range import with_prefix
 from kvdb.common.tasks import start
-from kvdb.queries.deletion import end_lease
 from kvdb.store.commands import (
     EndLease,
     GrantLease,
@@ -17,6 +16,7 @@ from kvdb.store.transaction import PutKey, Transaction
 from tests.node.cluster import Cluster
 from tests.node.leases.writing import write
 from tests.support.deletion_limits import limit_deletions
+from tests.support.lease_ends import end_lease
 
 LEASE = 7
 PART = 3

@@ -9,11 +9,12 @@ from kvdb.common.key_range import ALL_KEYS, with_prefix
 from kvdb.common.lanes import Turns
 from kvdb.common.tasks import start
 from kvdb.database import NoSpace, NoSpaceForHistory
-from kvdb.queries.deletion import delete_range, end_lease
+from kvdb.queries.deletion import delete_range
 from kvdb.store.commands import Compact, EndLease, GrantLease, OutcomeStatus
 from kvdb.store.engine.memory import MemoryEngine
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from tests.node.cluster import Cluster
+from tests.support.lease_ends import end_lease
 
 MIB = 1 << 20
 SHAPES = [(60, 1, 100_000), (2100, 1, 2000), (2100, 1500, 0), (20, 1, 10)]

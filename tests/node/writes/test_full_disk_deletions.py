@@ -12,6 +12,7 @@ from kvdb.store import transactor
 from kvdb.store.commands import EndLease, GrantLease, OutcomeStatus
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from tests.node.cluster import Cluster
+from tests.support.lease_ends import end_lease
 
 
 def fill_disk(cluster, node):
@@ -54,7 +55,7 @@ def test_a_full_disk_ends_a_large_lease_in_small_parts(monkeypatch):
     assert cluster.result(node.write(EndLease(1))).status is OutcomeStatus.DONE
     fill_disk(cluster, node)
     before = node.store.revision
-    assert cluster.result(start(deletion.end_lease(node, 2))).revision == before + 3
+    assert cluster.result(start(end_lease(node, 2))).revision == before + 3
     assert not node.store.leases.by_id
 
 

@@ -11,6 +11,7 @@ from kvdb.common.key_range import with_prefix
 from kvdb.offline.backups.continuous_verify import verify_periods
 from kvdb.offline.backups.replay import ObjectReader
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.store.access.permit import Permit
 from kvdb.store.commands import (
     Add,
     Compact,
@@ -33,6 +34,7 @@ from tests.backup.shipped import (
     restored,
     state_of,
 )
+from tests.support.entries import Permitted
 from tests.support.everything import CLUSTER_ID, MEMBERS, entries
 from tests.support.marks import mostly_slow
 
@@ -97,6 +99,15 @@ def random_command(random, revision):
     )
 
 
+def with_some_permit(random, store, command):
+    """Give some commands a permit, which may be void."""
+    if isinstance(command, Compact | ChangeAccounts | RenewLease):
+        return command
+    revision = store.accounts.state.revision + random.choice([0, 0, 1])
+    permit = Permit(revision, random.randrange(3), [with_prefix(b"/0/")])
+    return random.choice([command, command, Permitted(permit, command)])
+
+
 @pytest.mark.parametrize("seed", mostly_slow(range(8), quick=1))
 def test_every_revision_is_restored_exactly(storage, seed):
     random = Random(seed)
@@ -109,6 +120,7 @@ def test_every_revision_is_restored_exactly(storage, seed):
     for _ in range(25):
         count = random.choice([0, 1, 3, 9])
         commands = [random_command(random, model.revision) for _ in range(count)]
+        commands = [with_some_permit(random, model, one) for one in commands]
         cluster.write(*commands)
         for _ in one_by_one(model, cluster.log[-1], commands):
             by_revision[model.revision] = state_of(model)

@@ -1,0 +1,1 @@
+"""Tests of the access rules that depend on the replicated state."""
