@@ -98,8 +98,8 @@ MUTANTS: Final = (
     Mutant(
         "permits: only the proposer checks the lease",
         "store/store_reads.py",
-        "        return self._honors(permit, self._batch)",
-        "        return self._honors(Permit(permit.revision), self._batch)",
+        "return not permit.lease or ",
+        "return not batch or ",
         tests=f"{_CONTRACT} -k foreign_key",
     ),
     Mutant(
@@ -195,15 +195,15 @@ MUTANTS: Final = (
     Mutant(
         "permits: the end of an unknown lease gets a permit",
         "node/requests.py",
-        "is_unknown or self.holds_writes_back()",
-        "self.holds_writes_back()",
+        "lease not in self._store.leases.by_id",
+        "False",
         tests=_CONTACT,
     ),
     Mutant(
         "permits: a deletion gets a permit in an overload",
         "node/requests.py",
-        "is_unknown or self.holds_writes_back()",
-        "is_unknown",
+        "self.holds_writes_back() and needs_weighing(command)",
+        "False",
         tests=_CONTACT,
     ),
     Mutant(
