@@ -52,13 +52,13 @@ MUTANTS: Final = (
         tests=f"{_CONTRACT} -k new_permission",
     ),
     Mutant(
-        "permits: a transaction that only reads skips the barrier",
+        "permits: a handler that reads skips the barrier",
         "rest/context.py",
         "        if request.permit_revision:\n"
         "            return self.recheck(request)  # which begins with the barrier\n"
         "        if request.has_passed_barrier:",
         "        if request.has_passed_barrier or request.permit_revision:",
-        tests=f"{_CONTRACT} -k like_a_current_one",
+        tests=f"{_PERMITS} -k asks_for",
     ),
     Mutant(
         "permits: a response without a write is not confirmed",

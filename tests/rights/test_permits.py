@@ -185,3 +185,23 @@ def test_later_commands_of_a_request_have_no_permit(server):
     [reply] = server.send("PUT /a/1?ttl=60", b"v", **once).replies()
     assert reply.status == 204
     assert (server.database.permits, server.database.barriers) == ([True, True], 0)
+
+
+def test_a_handler_that_asks_for_the_barrier_passes_all_checks(server, monkeypatch):
+    served = []
+
+    async def read(context, request, command):
+        await context.barrier(request)
+        served.append(request)
+
+    monkeypatch.setattr(keys, "commit", read)
+    server.lagging.missing = [REVOCATION]
+    [reply] = server.send("PUT /a/1", b"v", authorization=ALICE).replies()
+    assert (reply.status, served) == (403, [])
+
+
+@pytest.mark.parametrize("header", [{}, {"if_match": '"1"'}])
+def test_an_invalid_request_with_an_old_password_is_not_its_users(server, header):
+    server.lagging.missing = [NEW_SECRET]
+    server.send("POST /_/add?key=/a/1", b"body", authorization=ALICE, **header)
+    assert outcomes(server) == [("denied", None, "alice")]
