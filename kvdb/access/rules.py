@@ -25,7 +25,6 @@ name that occurs twice, since a typing error must neither grant nor revoke acces
 from __future__ import annotations
 
 import re
-import tomllib
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final
@@ -36,6 +35,7 @@ from kvdb.access.secrets import Hashed, parse_hashed
 from kvdb.common.json_fields import DuplicateName, parse_json
 from kvdb.common.key_range import KeyRange, merged, with_prefix
 from kvdb.common.saved_text import decode_text, syntax_hint
+from kvdb.common.toml_text import parse_toml
 
 MAX_USERS: Final = 10_000
 MAX_PREFIXES: Final = 256
@@ -195,7 +195,7 @@ def parse_document(data: bytes) -> dict[str, Any]:
     text = decode_text(data)
     is_json = text.lstrip().startswith("{")
     try:
-        whole = parse_json(text) if is_json else tomllib.loads(text)
+        whole = parse_json(text) if is_json else parse_toml(text)
     except DuplicateName:
         raise  # the syntax is right, so no hint applies
     except (ValueError, RecursionError) as error:

@@ -8,12 +8,12 @@ Rule: an edit is taken over or refused, and never overwritten.
 from __future__ import annotations
 
 import re
-import tomllib
 from collections.abc import Mapping
 from typing import Any, Final
 
 from attrs import evolve, frozen
 
+from kvdb.common.toml_text import parse_toml
 from kvdb.deploy import templates
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.record import Machine, Record, parse_options, toml_lines, toml_value
@@ -59,7 +59,7 @@ def read_options(text: str, place: str) -> dict[str, Any]:
     @raise DeployError: the text is not TOML, or has what cannot be an option.
     """
     try:
-        options = parse_options(tomllib.loads(_FITTED_LINES.sub("", text)))
+        options = parse_options(parse_toml(_FITTED_LINES.sub("", text)))
     except ValueError as error:
         raise DeployError(f"{place} is invalid: {error}") from None
     names = {path: name for name, path in INSTALLED_PATHS.items()}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
@@ -11,6 +10,7 @@ from attrs import frozen
 from cryptography import x509
 
 from kvdb.common.certificates import common_name
+from kvdb.common.toml_text import parse_toml
 from kvdb.deploy import options, templates
 from kvdb.deploy.apply.agent import LINK_DIRECTORY
 from kvdb.deploy.authority import CLOCK_SKEW
@@ -62,7 +62,7 @@ class Installed:
                 raise DeployError(f"{_place(name, host)} has no certificate") from None
 
         try:
-            marker = tomllib.loads(files[MACHINE_FILE])
+            marker = parse_toml(files[MACHINE_FILE])
         except ValueError:
             marker = {}
         if not {"host", "peer-url", "installation"} <= marker.keys():

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-import tomllib
 from collections.abc import Sequence
 from typing import Any, Final
 
 from attrs import define, field, frozen
 
+from kvdb.common.toml_text import parse_toml
 from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.apply.connection import Remote
 from kvdb.deploy.install import Action
@@ -94,7 +94,7 @@ class Target:
     def marker(self) -> dict[str, Any]:
         """The installed `machine.toml`; empty if there is none, or a damaged one."""
         try:
-            return tomllib.loads(self.survey["marker"])
+            return parse_toml(self.survey["marker"])
         except ValueError:
             return {}
 
@@ -107,7 +107,7 @@ class Target:
     def rejoins(self) -> bool:
         """Whether the installed member replaces itself if it has lost its data."""
         try:
-            return tomllib.loads(self.survey["config"]).get(REJOIN_OPTION) is True
+            return parse_toml(self.survey["config"]).get(REJOIN_OPTION) is True
         except ValueError:
             return False
 
