@@ -107,6 +107,27 @@ def test_results_and_differences_stay_text(node, root, page):
     expect(page.locator("main img")).to_have_count(0)
 
 
+def test_a_search_finds_the_text_that_the_page_shows(node, root, page):
+    root.put("/app/shown/compact", '{"pool":50,"x":"\u202e"}')
+    root.put("/app/shown/spaced", '{ "pool" : 50 , "tags" : [ ] }')
+    root.put("/app/shown/other", '{"pool":5}')
+    root.put("/app/shown/escapes", "a\x1bb")
+    root.put(b"/app/shown/\xff", "")
+    sign_in(page, node, "bob", view_of("/app/shown/"))
+    for text, names in [
+        ('"pool": 50,', ["compact", "spaced"]),
+        ('"pool":5', ["compact", "other"]),
+        ('  "tags": []', ["spaced"]),
+        (r'"x": "\u{202e}"', ["compact"]),
+        (r"a\u{1b}b", ["escapes"]),
+        (r"shown/\xff", [r"\xff"]),
+    ]:
+        search(page, text, in_values=True)
+        expect(page.locator("#search-found a")).to_have_text(
+            [f"/app/shown/{name}" for name in names]
+        )
+
+
 def test_the_history_and_a_restore_show_the_lines_that_differ(node, root, page):
     key, big = "/app/json/k", 2**70 + 1
     for limit in range(12):
@@ -129,6 +150,9 @@ def test_the_history_and_a_restore_show_the_lines_that_differ(node, root, page):
     rows.last.get_by_role("button").click()
     dialog = page.get_by_role("dialog")
     shows(dialog, 11, 2)
+    expect(dialog.locator(".difference > :first-child")).to_have_text(
+        "1 line added, 1 removed."
+    )
     root.put(key, json.dumps({**dict.fromkeys("abcdefgh", 0), "limit": big + 20}))
     shows(rows.first, 11, 20)
     dialog.get_by_role("button", name="Restore").click()

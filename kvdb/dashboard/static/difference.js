@@ -66,7 +66,9 @@ function describe(before, after) {
   if (!parts) return sizes("The values differ in too many lines to show");
   const lines = [...linesOf(parts)];
   const [bare, other] = texts.map((text) => text.replace(/\s+/g, ""));
+  const total = (kind) => parts.reduce((sum, part) => sum + (part[kind] ? part.value.length : 0), 0);
   return [
+    note(`${plural(total("added"), "line")} added, ${count(total("removed"))} removed.`), // the box may hide some below its edge
     !isJson && bare === other ? note("Only white space differs.") : null,
     make("div", { class: "mono command lines", tabindex: 0, role: "region", "aria-label": "Lines that differ" },
       ...lines.slice(0, MAX_LINES).map((one) => line(...one))),
