@@ -3,6 +3,7 @@
 import socket
 import ssl
 import threading
+import time
 from contextlib import ExitStack
 from random import Random
 
@@ -143,6 +144,38 @@ def test_a_known_address_serves_while_the_name_server_is_down(kind, name, hangs)
             name.may_fail.set()
         client.put("/new", "")
     assert "/new" in puts
+
+
+@pytest.mark.slow
+@over_all_transports
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_a_late_answer_ends_a_handshake_only_for_another_address(
+    kind, name, has_moved, monkeypatch
+):
+    puts = [name.serve(host, name.own) for host in HOSTS[:2]]
+    accepted, is_accepted, is_answered = [], threading.Event(), threading.Event()
+
+    def resolve_late(*arguments, **options):
+        is_accepted.wait(PATIENCE)
+        is_answered.set()
+        return name.resolve(*arguments, **options)
+
+    def accept_slowly(server, request, _):
+        accepted.append(server.server_address[0])
+        is_accepted.set()
+        is_answered.wait(PATIENCE)
+        time.sleep(0.3)  # a slow handshake, during which the client sees the answer
+        return True
+
+    options = {"tls": name.tls, "spread": False, "attempt_timeout": PATIENCE}
+    with connect(kind, f"https://db.test:{name.port}", **options) as client:
+        client.create_lease(60)  # which reserves the one connection
+        name.hosts = HOSTS[has_moved:2]
+        monkeypatch.setattr(socket, "getaddrinfo", resolve_late)
+        monkeypatch.setattr(Server, "verify_request", accept_slowly)
+        client.put("/new", "")
+    assert accepted == HOSTS[: 1 + has_moved]
+    assert "/new" in puts[has_moved]
 
 
 @over_all_transports

@@ -43,6 +43,10 @@ class AddressRound:
         self.address = address
         self._order.connected(address)
 
+    def is_at_first_of(self, found: Sequence[str]) -> bool:
+        """Whether the connection is at the address that a lookup would have chosen."""
+        return self._order.arrange(found)[0] == self.address
+
     def go_on_after(self, error: NoResponse, now: float) -> None:
         """
         Record why the connection has failed, and return if another address is left.
