@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from kvdb.cli.runtime.command_client import START_A_MEMBER
+from kvdb.cli.runtime.command_client import START_A_MEMBER, for_side_question
 from kvdb.cli.runtime.session import Session
-from kvdb.client.errors import ClientError
+from kvdb.client.errors import ClientError, Unavailable
 from kvdb.client.model import Member, Status
 from kvdb.common.names.warnings import WarningName
 from kvdb.common.version import is_lower
@@ -24,13 +24,15 @@ async def warn_if_last_of_release(
     Warn if member `node` may be the last one that runs an earlier release.
 
     @param held: the peer URLs of the machines that have `keep-release`.
-    @raise Unavailable: all endpoints refuse the connection.
     """
     try:
-        status = await session.client.status()
+        status = await for_side_question(session.client).status()
     except ClientError as error:
-        if error.hint == START_A_MEMBER:
-            raise  # only a command's first call fails at once for that
+        if isinstance(error, Unavailable) and error.hint != START_A_MEMBER:
+            session.note(
+                f"warning: no member has said in time whether member {node} is the last"
+                " that runs an earlier release"
+            )
         return  # the removal has its own error, and its own exit status
     old = next((one for one in status.members if one.id == node), None)
     if old is not None and _is_last(old, status, held):

@@ -151,3 +151,14 @@ def with_one_round(client: Client, seconds: float) -> Client:
     seconds = min(seconds, calls.timeout)
     view._calls = calls.within(seconds, seconds / max(2, len(calls.endpoints.urls)))
     return view
+
+
+def for_side_question(client: Client) -> Client:
+    """
+    Return a view of `client` for a call that a command can do without.  It takes at
+    most a quarter of the timeout, and fails at once if all endpoints refuse it.
+    """
+    view = with_one_round(client, client._calls.timeout / 4)
+    if isinstance(view._calls, _CommandCalls):
+        view._calls.fails_fast = True
+    return view
