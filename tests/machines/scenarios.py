@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from tests.machines import disasters, programs, steps, years
+from tests.machines import disasters, paused, programs, steps, years
 
 
 @frozen
@@ -38,6 +38,7 @@ SCENARIOS = (
         (steps.install_release, steps.upgrade, steps.replace_upgraded),
         released=steps.FOUNDERS,
     ),
+    Scenario("paused-cluster", (paused.install_previous, paused.try_release)),
     Scenario(
         "old-cluster",
         (

@@ -87,6 +87,18 @@ class Site:
         self.writes += len(writer.acknowledged())
         self._acknowledged[prefix] = len(writer.acknowledged())
 
+    @contextmanager
+    def under_fleet(self, size):
+        """Let clients hold locks while the body runs, and fail if one is lost."""
+        words = ["python", self._copy("fleet.py"), str(size)]
+        streams = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        with self.machines.start(words, **streams) as process:
+            assert process.stdout.readline(), process.stderr.read()
+            yield
+            output, errors = process.communicate(timeout=120)
+        assert process.returncode == 0, errors
+        self.writes += int(output)
+
     def write(self):
         """Make some writes, and return their prefix."""
         with self.under_writes():

@@ -10,6 +10,7 @@ Downloads and builds what the machines need, and keeps it for later runs.
       wheels/      kvdb's dependencies for both Pythons, in place of PyPI
       released/    the wheel of 0.3.0
       checkout/    the source of 0.4.0
+      previous/    the wheel of 0.10.0
       current/     the wheel of the working tree, which each run builds again
 """
 
@@ -33,6 +34,9 @@ RELEASE = "7054c41"
 
 CHECKOUT = "8219d73"
 """The commit of kvdb 0.4.0."""
+
+PREVIOUS, PREVIOUS_VERSION = "bd80304", "0.10.0"
+"""The last release whose store format is not the newest."""
 
 SUITE, SUITE_PYTHON = "bookworm", "3.11"
 NEXT_SUITE, NEXT_PYTHON = "trixie", "3.13"
@@ -79,7 +83,8 @@ class Supplies:
         ):
             make_once(self.files / name, partial(self._download_packages, *wanted))
         make_once(self.files / "checkout", partial(check_out, CHECKOUT))
-        make_once(self.files / "released", _build_release)
+        make_once(self.files / "released", partial(_build_release, RELEASE))
+        make_once(self.files / "previous", partial(_build_release, PREVIOUS))
         self._download_wheels()
         make_once(self.released, self._install_release)
         shutil.rmtree(self.files / "current", ignore_errors=True)
@@ -126,6 +131,7 @@ class Supplies:
         projects = (
             run("git", "show", f"{RELEASE}:pyproject.toml", cwd=ROOT),
             run("git", "show", f"{CHECKOUT}:pyproject.toml", cwd=ROOT),
+            run("git", "show", f"{PREVIOUS}:pyproject.toml", cwd=ROOT),
             (ROOT / "pyproject.toml").read_text(),
         )
         for text, python in product(projects, (SUITE_PYTHON, NEXT_PYTHON)):
@@ -190,9 +196,9 @@ def check_out(commit, target, more=()):
         run("tar", "-xf", archive.name, cwd=target)
 
 
-def _build_release(target):
+def _build_release(commit, target):
     with TemporaryDirectory() as tree:
-        check_out(RELEASE, tree)
+        check_out(commit, tree)
         _build_wheel(tree, target)
 
 
