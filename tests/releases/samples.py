@@ -58,6 +58,7 @@ RETRY = {"Idempotency-Key": "retried"}
 LARGE_REVISION_KEYS = 2048
 """Enough for the events of their deletion to be stored in parts."""
 KEPT_ABANDONED_LEASES = 2
+PERMITTED_LEASE = 8
 KEPT_COPIES = ["data.000000000000002a.rejoin-1", "data.old-20270104-1"]
 SOURCE = "git+http://ann:made-up@127.0.0.1:1/kvdb.git"
 LOST_MEMBER = ("000000000000001f", "000000000000002a", "https://127.0.0.6:12380")
@@ -212,6 +213,8 @@ def writes(protocol, part):
         yield "POST /v3/auth/authenticate", {"name": "root", "password": "root"}
         yield "POST /_/compact", {"revision": 102 if protocol >= 5 else 3}
     else:
+        if protocol >= 11:
+            yield from writes_of_format_8()
         yield "POST /v3/maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE"}
 
 
@@ -260,6 +263,20 @@ def writes_of_format_7(part):
     yield "POST /_/txn", {"end_lease": f"c{part}", "then": [put]}
     yield f"PUT /{part}/expired?ttl=1", "v"
     yield (f"GET /{part}/expired",)
+
+
+def writes_of_format_8():
+    """A user with a narrow role writes under a lease, so that permits have ranges."""
+    right = {"permType": "READWRITE", "key": text(b"/8/"), "range_end": text(b"/80")}
+    yield "POST /v3/auth/role/add", {"name": "bob"}
+    yield "POST /v3/auth/role/grant", {"name": "bob", "perm": right}
+    yield "POST /v3/auth/user/add", {"name": "bob", "password": "bob"}
+    yield "POST /v3/auth/user/grant", {"user": "bob", "role": "bob"}
+    bob = {"Authorization": "Basic " + text(b"bob:bob")}
+    yield "PUT /8/kept", "v", bob
+    yield "POST /v3/lease/grant", {"ID": PERMITTED_LEASE, "TTL": 600}, bob
+    yield f"PUT /8/revoked?lease={PERMITTED_LEASE}", "v", bob
+    yield f"DELETE /_/leases/{PERMITTED_LEASE}", None, bob
 
 
 def reads_of_the_data(protocol):
