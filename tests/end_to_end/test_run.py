@@ -198,7 +198,9 @@ def test_the_guide(member, tmp_path, heading):
 def test_the_role_of_the_guide_covers_its_examples():
     page = (ROOT / "docs/guides/any-program.md").read_text()
     granted = tuple(re.findall(r"role grant web readwrite (\S+)", page))
-    written = re.findall(r"(?:--register|--wait 0|--ttl \d+) (/\S+)", page)
+    written = re.findall(r"(?:--register|--ttl \d+) (/\S+)", page)
+    # A lock's keys are below its name.
+    written += [f"{name}/" for name in re.findall(r"--wait 0 (/\S+)", page)]
     assert len(written) == 3
     assert all(key.startswith(granted) for key in written)
 
