@@ -52,7 +52,7 @@ def assert_upgraded(site, count):
 
 
 def try_release(site):
-    """No client may lose a write or its lock.  The clients run the previous release."""
+    """Pause, go back and finish, while no client loses a write or its lock."""
     record, upgrade = record_path(site), f"{APPLY} --source {FILES}/current/*.whl"
     with site.under_fleet(FLEET_SIZE), site.under_writes() as writer:
         before = switched(site)
