@@ -7,6 +7,7 @@ import pytest
 
 from kvdb.cli.cluster.last_of_release import warn_if_last_of_release
 from kvdb.cli.runtime.command_client import CommandClient, for_side_question
+from kvdb.client import Unavailable
 from kvdb.client.network.blocking import run
 from kvdb.client.settings import Clock
 
@@ -47,7 +48,17 @@ def test_a_member_that_does_not_respond_leaves_the_outcome_to_the_removal(hangs)
         session = Mock(client=CommandClient(Clock(), [url], timeout=1))
         run(warn_if_last_of_release(session, 3, ()))
         run(session.client.close())
-    assert ("no member has said in time" in str(session.note.call_args)) == hangs
+    assert "no member has said in time" in str(session.note.call_args)
+
+
+def test_a_command_that_does_not_wait_for_a_start_has_only_its_error():
+    with socket.socket() as member:
+        member.bind(("127.0.0.1", 0))
+        url = f"127.0.0.1:{member.getsockname()[1]}"
+        session = Mock(client=CommandClient(Clock(), [url]))
+        with pytest.raises(Unavailable, match="refused"):
+            run(warn_if_last_of_release(session, 3, ()))
+    assert not session.note.called
 
 
 def test_the_question_gets_only_a_part_of_the_timeout():

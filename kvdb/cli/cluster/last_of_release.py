@@ -9,7 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from kvdb.cli.runtime.command_client import START_A_MEMBER, for_side_question
+from kvdb.cli.runtime.command_client import (
+    START_A_MEMBER,
+    fails_fast,
+    for_side_question,
+)
 from kvdb.cli.runtime.session import Session
 from kvdb.client.errors import ClientError, Unavailable
 from kvdb.client.model import Member, Status
@@ -24,11 +28,15 @@ async def warn_if_last_of_release(
     Warn if member `node` may be the last one that runs an earlier release.
 
     @param held: the peer URLs of the machines that have `keep-release`.
+    @raise Unavailable: all endpoints refuse the connection, and the removal would not
+        wait for one of them either.
     """
     try:
         status = await for_side_question(session.client).status()
     except ClientError as error:
-        if isinstance(error, Unavailable) and error.hint != START_A_MEMBER:
+        if error.hint == START_A_MEMBER and fails_fast(session.client):
+            raise
+        if isinstance(error, Unavailable):
             session.note(
                 f"warning: no member has said in time whether member {node} is the last"
                 " that runs an earlier release"
