@@ -174,8 +174,15 @@ MUTANTS: Final = (
     Mutant(
         "permits: an unhealthy member gives permits",
         "node/node.py",
-        "not self.health.ruled_out and self.contact.is_in_touch",
-        "self.contact.is_in_touch",
+        "self.health.ruled_out or self.proposals.is_slow",
+        "self.proposals.is_slow",
+        tests=_CONTACT,
+    ),
+    Mutant(
+        "permits: a member whose writes are slow gives permits",
+        "node/node.py",
+        "self.health.ruled_out or self.proposals.is_slow",
+        "self.health.ruled_out",
         tests=_CONTACT,
     ),
     Mutant(

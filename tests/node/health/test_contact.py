@@ -3,8 +3,11 @@
 import pytest
 from twisted.internet.defer import Deferred
 
+from kvdb.database import OutcomeUnknown
 from kvdb.health import Ability
+from kvdb.node.pump import Pump
 from kvdb.node.raft_state import MISSED_HEARTBEATS
+from kvdb.node.writes.proposals import SLOW_SHARE
 from kvdb.store.access.permit import VOID, Permit
 from kvdb.store.commands import Delete, EndLease, GrantLease, Put
 from kvdb.store.transaction import Transaction
@@ -39,6 +42,22 @@ def test_a_member_that_is_cut_off_notices_it_before_raft_does(choose):
     assert (node.raft.leader, node.is_in_touch()) == (leader, False)
     assert cluster.node(leader).is_in_touch() == (choose is follower_of)
     cluster.cut.clear()
+    cluster.until(node.is_in_touch)
+
+
+def test_a_member_whose_proposals_do_not_arrive_is_not_in_touch(monkeypatch):
+    cluster = settled()
+    node, done = follower_of(cluster), Deferred()
+    slow = SLOW_SHARE * node.proposals.timeout
+    monkeypatch.setattr(Pump, "_forward", lambda *_: None)
+    node.write_for(Put(b"k", b""), done)
+    cluster.run(0.8 * slow)
+    assert node.is_in_touch()
+    cluster.run(0.4 * slow)
+    assert (node.contact.is_in_touch, node.is_in_touch()) == (True, False)
+    assert cluster.leader().is_in_touch()
+    with pytest.raises(OutcomeUnknown):
+        cluster.result(done)
     cluster.until(node.is_in_touch)
 
 
