@@ -1,5 +1,5 @@
 """
-Warns before a removal that may make an upgrade final.
+Removes a member, and warns if that may make an upgrade final.
 
 The members switch to a new format as soon as the last member of an earlier release is
 gone, and so before any plan of `apply` could say so.
@@ -9,39 +9,27 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from kvdb.cli.runtime.command_client import (
-    START_A_MEMBER,
-    fails_fast,
-    for_side_question,
-)
+from kvdb.cli.runtime.command_client import for_side_question
 from kvdb.cli.runtime.session import Session
-from kvdb.client.errors import ClientError, Unavailable
+from kvdb.client.errors import ClientError, OutcomeUnknown
 from kvdb.client.model import Member, Status
 from kvdb.common.names.warnings import WarningName
-from kvdb.common.version import is_lower
+from kvdb.common.version import __version__, is_lower
 
 
-async def warn_if_last_of_release(
+async def remove_with_warning(
     session: Session, node: int, held: Collection[str]
 ) -> None:
     """
-    Warn if member `node` may be the last one that runs an earlier release.
+    Remove member `node`, and warn if it may be the last that runs an earlier release.
 
     @param held: the peer URLs of the machines that have `keep-release`.
-    @raise Unavailable: all endpoints refuse the connection, and the removal would not
-        wait for one of them either.
     """
     try:
         status = await for_side_question(session.client).status()
-    except ClientError as error:
-        if error.hint == START_A_MEMBER and fails_fast(session.client):
-            raise
-        if isinstance(error, Unavailable):
-            session.note(
-                f"warning: no member has said in time whether member {node} is the last"
-                " that runs an earlier release"
-            )
-        return  # the removal has its own error, and its own exit status
+    except ClientError:
+        await _remove_in_doubt(session, node)
+        return
     old = next((one for one in status.members if one.id == node), None)
     if old is not None and _is_last(old, status, held):
         session.note(
@@ -49,13 +37,33 @@ async def warn_if_last_of_release(
             " removal then makes the upgrade final if that has a new format, and only a"
             " restore can downgrade the cluster"
         )
+    await session.client.remove_member(node)
+
+
+async def _remove_in_doubt(session: Session, node: int) -> None:
+    """
+    Remove member `node`, whose release is unknown.  A removal that fails without effect
+    gets no warning, because it usually fails for the same reason as the question.
+    """
+    warning = (
+        f"warning: no member could say whether member {node} was the last that ran an"
+        " earlier release.  If so, its removal may have made the upgrade final"
+    )
+    try:
+        await session.client.remove_member(node)
+    except OutcomeUnknown:
+        session.note(warning)
+        raise
+    session.note(warning)
 
 
 def _is_last(old: Member, status: Status, held: Collection[str]) -> bool:
     others = [one for one in status.members if one is not old]
     versions = {one.version for one in others if one.version}
-    if old.version and versions - {old.version}:
-        return all(is_lower(old.version, one) for one in versions)
+    # A member that has just started knows only its own version, so assume kvdbctl's.
+    likely = versions or {__version__}
+    if old.version and likely - {old.version}:
+        return all(is_lower(old.version, one) for one in likely)
     # A silent member reports no version, and two releases may have the same.
     if old.url in held:
         return not any(one.url in held for one in others)

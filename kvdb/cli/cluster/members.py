@@ -11,7 +11,7 @@ import click
 from attrs import asdict
 
 from kvdb.cli.cluster.join_instructions import MAX_PORT, NewMember, print_instructions
-from kvdb.cli.cluster.last_of_release import warn_if_last_of_release
+from kvdb.cli.cluster.last_of_release import remove_with_warning
 from kvdb.cli.cluster.member_changes import (
     add_at,
     id_at,
@@ -289,8 +289,7 @@ def remove(target: int | str) -> Job:
         node = target if isinstance(target, int) else await id_at(session, target)
         before = await session.client.members(of_leader=True) if machines else []
         held = machines.held_urls() if machines else []
-        await warn_if_last_of_release(session, node, held)
-        await session.client.remove_member(node)
+        await remove_with_warning(session, node, held)
         if machines:
             session.note(machines.keep([one.url for one in before if one.id != node]))
             await machines.update_users(session)

@@ -156,11 +156,9 @@ def with_one_round(client: Client, seconds: float) -> Client:
 def for_side_question(client: Client) -> Client:
     """
     Return a view of `client` for a call that a command can do without.  It takes at
-    most a quarter of the timeout.
+    most a quarter of the timeout, and fails at once if all endpoints refuse it.
     """
-    return with_one_round(client, client._calls.timeout / 4)
-
-
-def fails_fast(client: Client) -> bool:
-    """Whether the next call of `client` fails as soon as all endpoints refuse it."""
-    return isinstance(client._calls, _CommandCalls) and client._calls.fails_fast
+    view = with_one_round(client, client._calls.timeout / 4)
+    if isinstance(view._calls, _CommandCalls):
+        view._calls.fails_fast = True
+    return view
