@@ -38,10 +38,12 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.file_or_dir or config.option.markexpr or config.option.keyword
     ):
         config.option.markexpr = "not slow"
-    # `nohup make test &` starts with SIGINT ignored, and the processes of tests would
-    # inherit that.
+    # `nohup make test &` starts with SIGINT and SIGHUP ignored, and the processes of
+    # tests would inherit that.  They do not inherit a handler.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)
 
 
 def pytest_report_header(config: pytest.Config) -> list[str]:
