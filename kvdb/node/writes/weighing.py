@@ -27,7 +27,7 @@ from kvdb.node.writes.write_kinds import OPERATION_WORK
 from kvdb.node.writes.write_window import ASSUMED_RATE, QUEUE_SECONDS
 from kvdb.store.applying.dry_run import Tally
 from kvdb.store.applying.pace import Work
-from kvdb.store.commands import Command
+from kvdb.store.commands import Command, Delete
 from kvdb.store.engine.base import EngineError, TooManyTombstones, never_over
 from kvdb.store.store import Store
 
@@ -56,6 +56,8 @@ class Weighing:
         @param is_over: tells whether the time of this slice is used up.
         @return: the work of those keys, or None if another slice is needed.
         """
+        if type(self._command) is Delete:  # for speed, one key needs no dry run
+            return self._work_of_key(self._command.key)
         tally, most = self._tally, max(window, ALWAYS_WEIGHED_WORK)
         tally.is_over = lambda: _work_of(tally) >= most or is_over()
         if self._dry_run is None:
@@ -76,6 +78,16 @@ class Weighing:
         # tombstones that the engine passes over.  Applying takes that time again.
         work = _work_of(tally) + int(self._seconds * ASSUMED_RATE)
         return None if is_paused and work < most else work
+
+    def _work_of_key(self, key: bytes) -> int:
+        """Return the work of deleting `key`, with the time of reading its record."""
+        begun = self._clock.seconds()
+        try:
+            record = self._store.encoded(key)
+        except EngineError:
+            return 0  # applying the command reads the same record, and reports that
+        work = 0 if record is None else OPERATION_WORK + len(record)
+        return work + int((self._clock.seconds() - begun) * ASSUMED_RATE)
 
 
 def _work_of(tally: Tally) -> int:

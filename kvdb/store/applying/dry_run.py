@@ -17,7 +17,7 @@ from typing import Final
 from attrs import define, evolve
 
 from kvdb.store.applying.pace import Pace, Work
-from kvdb.store.commands import Command, Delete, EndLease
+from kvdb.store.commands import Command, EndLease
 from kvdb.store.engine.base import Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.engine.record_cache import RecordCache
@@ -71,7 +71,8 @@ class Tally(Pace):
 
 def dry_run(keys: Keyspace, command: Command, version: int, tally: Tally) -> Work[None]:
     """
-    Count in `tally` the keys that `command` would delete or compare.
+    Count in `tally` the keys that `command` would delete or compare, if it is a
+    transaction or the end of a lease.
 
     @param version: the protocol version that all members support.
     @raise EngineError: a record cannot be read.
@@ -80,9 +81,6 @@ def dry_run(keys: Keyspace, command: Command, version: int, tally: Tally) -> Wor
     # With a batch and a cache of its own, a dry run cannot affect what is applied.
     keys = evolve(keys, batch=ImpatientBatch(keys.batch.engine), recent=RecordCache())
     match command:
-        case Delete(key=key):
-            if record := keys.current(b"k" + key):
-                tally.keys, tally.size = 1, len(record)
         case EndLease(lease_id=lease_id):
             for pair in tally.scan(lambda low: _sample(keys, lease_id, low), b""):
                 if pair is None:
