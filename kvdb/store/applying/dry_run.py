@@ -5,8 +5,8 @@ A dry run plans a transaction as applying it would (`kvdb.store.transactor`), an
 the plan.  So it takes the same branches, obeys the same limits, and pauses in the same
 way.  Of a lease it counts the keys, and reads only a sample of their records.
 
-Rule: a dry run changes nothing.  The store may change at each pause and before the
-command is applied, so the counts are estimates.
+Rule: a dry run changes no stored data.  The store may change at each pause and before
+the command is applied, so the counts are estimates.
 """
 
 from __future__ import annotations
@@ -78,8 +78,12 @@ def dry_run(keys: Keyspace, command: Command, version: int, tally: Tally) -> Wor
     @raise EngineError: a record cannot be read.
     @raise TooManyTombstones: a range has many keys that were deleted earlier.
     """
-    # With a batch and a cache of its own, a dry run cannot affect what is applied.
-    keys = evolve(keys, batch=ImpatientBatch(keys.batch.engine), recent=RecordCache())
+    # A command that names all its keys reads them through the store's cache, where
+    # applying finds them.  Scans need a batch that gives up.  That batch lacks the
+    # pending changes, so what it reads must stay out of the store's cache.
+    if type(command) is not Transaction or command.ended_lease or command.has_ranges:
+        batch = ImpatientBatch(keys.batch.engine)
+        keys = evolve(keys, batch=batch, recent=RecordCache())
     match command:
         case EndLease(lease_id=lease_id):
             for pair in tally.scan(lambda low: _sample(keys, lease_id, low), b""):
