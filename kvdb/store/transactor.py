@@ -154,7 +154,7 @@ def plan_transaction(
     finally:
         keys.compared += most - budget.keys
     created = transaction.created_lease if branches[0] else 0
-    reason = _find_refusal(keys, steps, version, created)
+    reason = yield from _find_refusal(keys, steps, version, created, pace)
     if reason is not None:
         return _refused(reason)
     if not transaction.ended_lease:
@@ -196,8 +196,9 @@ def _choose_steps(
             holds = _matches(compare, keys.current(b"k" + compare.keys.low))
         else:
             holds = yield from _holds_in_range(keys, compare, budget, pace)
-            if pace.is_over():  # a scan that finds little checks no time
-                yield
+        # One key may come from the disk, and a scan that finds little checks no time.
+        if pace.is_over():
+            yield
         if not holds:
             held = 0
             break
@@ -298,8 +299,8 @@ def _in_range(keys: Keyspace, wanted: KeyRange, pace: Pace) -> Iterable[Pair | N
 
 
 def _find_refusal(
-    keys: Keyspace, steps: _Steps, version: int, created_lease: int
-) -> Reason | None:
+    keys: Keyspace, steps: _Steps, version: int, created_lease: int, pace: Pace
+) -> Work[Reason | None]:
     """
     The reason to refuse a transaction's operations; None if all can be applied.
 
@@ -317,6 +318,8 @@ def _find_refusal(
             keeps = step.value is None or step.lease is None
             if keeps and keys.current(b"k" + step.key) is None:
                 return Reason.NO_KEY
+            if keeps and pace.is_over():
+                yield
             lease = step.lease
             if lease and lease != created_lease and not keys.leases.is_usable(lease):
                 return Reason.NO_LEASE

@@ -86,7 +86,10 @@ def dry_run(keys: Keyspace, command: Command, version: int, tally: Tally) -> Wor
         keys = evolve(keys, batch=batch, recent=RecordCache())
     match command:
         case EndLease(lease_id=lease_id):
-            for pair in tally.scan(lambda low: _sample(keys, lease_id, low), b""):
+            # The keys may be far apart, so each may need a read from the disk.
+            for pair in tally.scan(
+                lambda low: _sample(keys, lease_id, low), b"", timed_bytes=0
+            ):
                 if pair is None:
                     yield
         case Transaction():
