@@ -159,7 +159,7 @@ def plan_transaction(
         return _refused(reason)
     if not transaction.ended_lease:
         return Plan(steps, deleted, branches)
-    left = _left_in_lease(keys, transaction.ended_lease, steps)
+    left = yield from _left_in_lease(keys, transaction.ended_lease, steps, pace)
     return Plan(steps, [*deleted, left or []], branches, is_unfinished=left is None)
 
 
@@ -191,13 +191,13 @@ def _choose_steps(
     """
     held = 1
     for compare in transaction.compares:
-        if compare.keys.is_one_key:
+        if is_one_key := compare.keys.is_one_key:
             budget.keys -= 1
             holds = _matches(compare, keys.current(b"k" + compare.keys.low))
         else:
             holds = yield from _holds_in_range(keys, compare, budget, pace)
-        # One key may come from the disk, and a scan that finds little checks no time.
-        if pace.is_over():
+        # A scan that finds little checks no time.
+        if (pace.pauses_at_single_keys or not is_one_key) and pace.is_over():
             yield
         if not holds:
             held = 0
@@ -318,7 +318,7 @@ def _find_refusal(
             keeps = step.value is None or step.lease is None
             if keeps and keys.current(b"k" + step.key) is None:
                 return Reason.NO_KEY
-            if keeps and pace.is_over():
+            if keeps and pace.pauses_at_single_keys and pace.is_over():
                 yield
             lease = step.lease
             if lease and lease != created_lease and not keys.leases.is_usable(lease):
@@ -418,7 +418,7 @@ def _remove_all(
 # Leases.
 
 
-def _attached(keys: Keyspace, lease_id: int, low: bytes = b"") -> Iterator[Pair]:
+def _attached(keys: Keyspace, lease_id: int, low: bytes) -> Iterator[Pair]:
     """Yield the keys of a lease, from `low` on, with their records."""
     for key in keys.leases.keys_of(keys.batch, lease_id, low):
         record = keys.current(b"k" + key)
@@ -426,7 +426,9 @@ def _attached(keys: Keyspace, lease_id: int, low: bytes = b"") -> Iterator[Pair]
         yield key, record
 
 
-def _left_in_lease(keys: Keyspace, lease_id: int, steps: _Steps) -> _Found | None:
+def _left_in_lease(
+    keys: Keyspace, lease_id: int, steps: _Steps, pace: Pace
+) -> Work[_Found | None]:
     """
     Find the keys that a lease has after the operations `steps`, with their records.
     Return None if they cannot be deleted at the same revision, because they are too
@@ -439,8 +441,16 @@ def _left_in_lease(keys: Keyspace, lease_id: int, steps: _Steps) -> _Found | Non
         return None
     deleted = [step.keys for step in steps if isinstance(step, DeleteKeys)]
     left: _Found = []
-    size = 0
-    for count, (key, record) in enumerate(_attached(keys, lease_id), 1):
+    count = size = 0
+    pace = pace if pace.pauses_at_single_keys else _NO_PAUSES
+    for pair in pace.scan(
+        lambda low: _attached(keys, lease_id, low), b"", timed_bytes=0
+    ):
+        if pair is None:
+            yield
+            continue
+        key, record = pair
+        count += 1
         keys.compared += 1
         size += len(record)
         keeps_lease = key in puts and puts[key] is None

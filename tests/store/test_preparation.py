@@ -286,3 +286,26 @@ def test_fetched_records_include_the_entries_that_a_pause_writes():
     store.apply([deletes, puts])
     assert store.applied_index == puts.index
     assert [store.get(key).version for key in (b"a", b"b")] == [1, 1]
+
+
+def test_sweeps_at_pauses_do_not_make_the_last_turn_read_every_record(monkeypatch):
+    store = new_store()
+    for _ in range(200):
+        do(store, Put(b"old", b""))
+    do(store, Compact(store.revision))
+    reads, get = [], MemoryEngine.get
+    monkeypatch.setattr(
+        MemoryEngine, "get", lambda own, key: reads.append(key) or get(own, key)
+    )
+    command = Transaction(
+        [Compare(one_key(KEYS[0]), Target.VERSION, Relation.EQUAL, 0)],
+        [DeleteKeys(with_prefix(b"z")), *(PutKey(key, b"") for key in KEYS)],
+    )
+    last = entry(store.applied_index + 1, command)
+    pause_always(store)
+    while not store.apply([last]):
+        assert not store.is_swept
+        store.compact_slice(1)
+        reads.clear()
+    assert reads == []
+    assert all(map(store.get, KEYS))

@@ -2,8 +2,9 @@
 Counts what a command would touch if it were applied now, before it is proposed.
 
 A dry run plans a transaction as applying it would (`kvdb.store.transactor`), and drops
-the plan.  So it takes the same branches, obeys the same limits, and pauses in the same
-way.  Of a lease it counts the keys, and reads only a sample of their records.
+the plan.  So it takes the same branches, and obeys the same limits.  It fetches no
+records ahead, and so may pause after each one.  Of a lease it counts the keys, and
+reads only a sample of their records.
 
 Rule: a dry run changes no stored data.  The store may change at each pause and before
 the command is applied, so the counts are estimates.
@@ -12,7 +13,7 @@ the command is applied, so the counts are estimates.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import ClassVar, Final
 
 from attrs import define, evolve
 
@@ -52,6 +53,8 @@ class Tally(Pace):
     @ivar keys: the number of keys that the command deletes, or compares in a range.
     @ivar size: the bytes of their records.
     """
+
+    pauses_at_single_keys: ClassVar[bool] = True
 
     keys: int = 0
     size: int = 0
@@ -112,8 +115,8 @@ def _sample(keys: Keyspace, lease_id: int, low: bytes) -> Iterator[Pair]:
 
 def _count_unscanned(plan: Plan, tally: Tally) -> None:
     """
-    Make `tally` cover all deletions of `plan`.  A transaction finds single keys, and
-    the keys of the lease that it ends, without a scan that `tally` could count.
+    Make `tally` cover all deletions of `plan`.  A transaction finds single keys without
+    a scan that `tally` could count.
     """
     sizes = [
         len(record)

@@ -11,7 +11,7 @@ Rule: a pause has no effect on any result.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
-from typing import Final, TypeAlias, TypeVar
+from typing import ClassVar, Final, TypeAlias, TypeVar
 
 from attrs import define
 
@@ -54,7 +54,12 @@ class Pace:
 
     @ivar is_over: whether the time of the current slice is used up.  The driver of the
         work replaces it for each slice.
+    @cvar pauses_at_single_keys: whether planning a transaction may pause after each
+        record that it reads.  Applying has fetched the named records before, and a
+        pause could drop them (`WriteBatch.ahead`).
     """
+
+    pauses_at_single_keys: ClassVar[bool] = False
 
     is_over: Callable[[], bool] = never_over
     _reads_at_once: int = 1
