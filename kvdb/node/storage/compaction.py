@@ -7,6 +7,9 @@ Keeps the log and the history within their limits, and gives their space back::
 This module runs these steps in order, and does the last one: it asks the engine to give
 the space of deleted data back to the file system, when `kvdb.node.storage.garbage`
 finds that worthwhile, and on a full disk for whatever was removed.
+
+Rule: a member whose files are gone begins none of these steps.  They would fail and
+stop it, and its open files may be the last copy of the data.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from kvdb.former_names import keep_former_names
+from kvdb.health import Condition, Health
 from kvdb.node.raft_state import RaftObserver
 from kvdb.node.storage.disk_health import TREND_TICKS, DiskHealth
 from kvdb.node.storage.garbage import Garbage
@@ -60,6 +64,7 @@ class Compaction(RaftObserver):
 
     clock: IReactorTime
     store: Store
+    health: Health
     disk: DiskHealth
     gate: WriteGate
     space: HistorySpace
@@ -77,6 +82,8 @@ class Compaction(RaftObserver):
         self.sweeper.stop()
 
     def applied(self, entries: Sequence[Entry], commands: int) -> None:
+        if Condition.DATA_GONE in self.health.conditions:
+            return
         self.log_compaction.applied(entries)
         if commands:
             self.sweeper.applied(commands)
@@ -87,6 +94,9 @@ class Compaction(RaftObserver):
         delete some revisions that were already compacted, and on the leader propose a
         compaction if the history of keys exceeds its limits.
         """
+        if Condition.DATA_GONE in self.health.conditions:
+            self._log_read_failure()
+            return
         self.log_compaction.ticked()
         self.sweeper.ticked()
         self.store.continue_count()

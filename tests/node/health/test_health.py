@@ -604,3 +604,18 @@ def test_a_snapshot_for_etcd_is_refused_without_the_directory_of_the_store(monke
     monkeypatch.setattr(MemoryEngines, "missing_file", lambda _: "/store/CURRENT")
     wait_for(cluster, node, Condition.DATA_GONE)
     assert Served(cluster, node).backups() == {"backup": 200, "Snapshot": 503}
+
+
+def test_a_member_whose_files_are_gone_does_not_cut_its_log(monkeypatch):
+    """Without its directory that would fail, and stop what may be the last copy."""
+    cluster = Cluster(1, snapshot_count=5, catch_up_entries=1)
+    node = cluster.leader()
+    for _ in range(20):
+        cluster.put(node, b"/k", b"v")
+    assert node.store.flushing
+    first = node.log.first_index()
+    monkeypatch.setattr(MemoryEngines, "missing_file", lambda _: "/store/CURRENT")
+    cluster.run(5)
+    assert Condition.DATA_GONE in node.health.conditions
+    assert node.log.first_index() == first
+    assert Served(cluster, node).backups()["backup"] == 200
