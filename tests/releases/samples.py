@@ -16,8 +16,8 @@ Later samples have more:
     recipes/        from 0.9.0 on: a member with keyed jobs and a lock's reader
 
 From 0.5.0 on, `kvdb-cluster/` also has what `apply` and an interrupted recovery leave,
-from 0.6.0 on the token of its source and the list of lost members, and from 0.7.0 on
-the setting `nightly-backup`.
+from 0.6.0 on the token of its source and the list of lost members, from 0.7.0 on the
+setting `nightly-backup`, and from 0.11.0 on a machine with `keep-release`.
 
 Rule: a sample is never made again.  What a release can store in addition gets a write
 and a read here, before its sample is made.
@@ -548,6 +548,9 @@ def make_administrator(commit, code, directory):
             record += "[machines.options]\nleader-priority = 2\n"
         if RELEASES[commit] >= 10:
             record = f"nightly-backup = true\n{record}"
+        if RELEASES[commit] >= 11:  # for the first machine
+            table = "\n[[machines]]\n"
+            record = record.replace(table, f"{table}keep-release = true\n", 1)
         path.write_text(f'certificate-names = ["kvdb.example"]\n{record}')
         kvdbctl_of(code, directory, f"{admin} apply --write-only")
     if RELEASES[commit] >= 8:
