@@ -8,8 +8,8 @@ This module runs these steps in order, and does the last one: it asks the engine
 the space of deleted data back to the file system, when `kvdb.node.storage.garbage`
 finds that worthwhile, and on a full disk for whatever was removed.
 
-Rule: a member whose files are gone begins none of these steps.  They would fail and
-stop it, and its open files may be the last copy of the data.
+Rule: once a member has found that its files are gone, it does none of these steps.
+They could fail and stop it, and its open files may be the last copy of the data.
 """
 
 from __future__ import annotations
@@ -95,6 +95,7 @@ class Compaction(RaftObserver):
         compaction if the history of keys exceeds its limits.
         """
         if Condition.DATA_GONE in self.health.conditions:
+            self.sweeper.stop()
             self._log_read_failure()
             return
         self.log_compaction.ticked()

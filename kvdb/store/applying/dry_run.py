@@ -3,8 +3,8 @@ Counts what a command would touch if it were applied now, before it is proposed.
 
 A dry run plans a transaction as applying it would (`kvdb.store.transactor`), and drops
 the plan.  So it takes the same branches, and obeys the same limits.  It fetches no
-records ahead, and so may pause after each one.  Of a lease it counts the keys, and
-reads only a sample of their records.
+records ahead, and so may pause after each one.  For an `EndLease` it counts the keys,
+and reads only a sample of their records.
 
 Rule: a dry run changes no stored data.  The store may change at each pause and before
 the command is applied, so the counts are estimates.

@@ -19,6 +19,7 @@ from kvdb.peer.handshake import Refusal, RefusalCode
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.engine.base import FULL_BACKLOG
 from kvdb.store.engine.memory import CORRUPT_BLOCK, MemoryEngines
+from kvdb.store.store import Store
 from tests.node.cluster import Cluster, Wire
 from tests.node.health.conditions import force, settled
 from tests.node.served import KEY, Served, exchange_reports, run_with_reports
@@ -619,3 +620,35 @@ def test_a_member_whose_files_are_gone_does_not_cut_its_log(monkeypatch):
     assert Condition.DATA_GONE in node.health.conditions
     assert node.log.first_index() == first
     assert Served(cluster, node).backups()["backup"] == 200
+
+
+def test_a_member_whose_files_are_gone_does_not_blame_its_disk(monkeypatch):
+    sizes = {"snapshot_bytes": 20_000, "segment_bytes": 8192, "catch_up_bytes": 4000}
+    cluster = Cluster(1, max_log_bytes=60_000, **sizes)
+    node = cluster.leader()
+    node.store.engine.flush_polls = 30
+    while not (node.store.flushing and node.pump.log_bound.is_reached()):
+        cluster.put(node, b"/k", bytes(4000))
+    monkeypatch.setattr(MemoryEngines, "missing_file", lambda _: "/store/CURRENT")
+    cluster.run(12)
+    assert Condition.DATA_GONE in node.health.conditions
+    assert Condition.ENGINE_STALLED not in node.health.conditions
+
+
+def test_a_member_whose_files_are_gone_ends_its_sweep(monkeypatch):
+    cluster = Cluster(1, history_revisions=0)
+    node = cluster.leader()
+    for _ in range(100):
+        cluster.put(node, b"/k", b"v")
+    compact_slice = Store.compact_slice
+
+    def slice_and_lose_files(store, _events, is_over):
+        monkeypatch.setattr(MemoryEngines, "missing_file", lambda _: "/store/CURRENT")
+        node.pump.clock.callLater(0, node.pump._tick)
+        return compact_slice(store, 1, is_over)
+
+    monkeypatch.setattr(Store, "compact_slice", slice_and_lose_files)
+    cluster.result(node.write(Compact(node.store.revision)))
+    cluster.run(3)
+    assert Condition.DATA_GONE in node.health.conditions
+    assert not node.store.is_swept
