@@ -24,7 +24,7 @@ RELEASES = {
     "ab279a3": 10,
     "961cdab": 10,
     "bd80304": 10,
-    "2365fcf": 11,
+    "5569573": 11,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
