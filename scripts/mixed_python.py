@@ -3,7 +3,7 @@ Apply the recorded history with every installed Python, and compare the digest o
 resulting state with the recorded one (tests/store/recorded.py).
 
 Pythons are searched on PATH and in pyenv; missing releases are reported and skipped.
-Each gets a virtual environment below `.venv/mixed`, created once.
+Each gets a virtual environment below `.venv/mixed`, with the dependencies of kvdb.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -22,9 +23,6 @@ DIGEST: Final = ROOT / "tests" / "store" / "history.digest"
 
 WANTED: Final = ("3.11", "3.12", "3.13", "3.14")
 """Releases of Python that kvdb supports."""
-
-NEEDED: Final = ("attrs", "google-crc32c", "sortedcontainers")
-"""Packages that applying entries requires."""
 
 SECONDS: Final = 600
 """Time limit of one command."""
@@ -74,22 +72,25 @@ def _numbers(version: str) -> tuple[int, ...]:
 
 def environment(version: str, program: str) -> Path:
     """
-    The Python of a virtual environment with the required packages.
+    The Python of a virtual environment with the dependencies of kvdb.
 
     @raise RuntimeError: it could not be created.
     """
     folder = ENVIRONMENTS / version
     python = folder / "bin" / "python"
-    if not (folder / "made").exists():
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    needed = project["project"]["dependencies"]
+    stamp = folder / "made"
+    if not stamp.exists() or stamp.read_text().splitlines() != needed:
         shutil.rmtree(folder, ignore_errors=True)
         for words in (
             (program, "-m", "venv", folder),
-            (python, "-m", "pip", "install", "--quiet", *NEEDED),
+            (python, "-m", "pip", "install", "--quiet", *needed),
         ):
             made = run(*words)
             if made.returncode != 0:
                 raise RuntimeError(made.stderr.strip() or made.stdout.strip())
-        (folder / "made").touch()
+        stamp.write_text("\n".join(needed))
     return python
 
 

@@ -7,7 +7,7 @@ digest of the store after they are applied. Members on different releases of Pyt
 get the same state, and so must this release and the next; otherwise a new format of
 entries is needed. `python -m tests.store.recorded record` writes both files.
 
-Rule: it imports only what applying needs, since it runs where little more than attrs is
+Rule: it imports no tool for tests, since it runs where only kvdb's dependencies are
 installed (see scripts/mixed_python.py).
 """
 
