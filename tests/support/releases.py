@@ -24,7 +24,6 @@ RELEASES = {
     "ab279a3": 10,
     "961cdab": 10,
     "bd80304": 10,
-    "5569573": 11,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
