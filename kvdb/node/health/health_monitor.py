@@ -280,9 +280,7 @@ class HealthMonitor(RaftObserver):
                 f"the disk under {self.data.log.directory} has not responded for"
                 f" {self.disk.stalled_for:.1f} s; check the disk",
             )
-        patience = STALL_PATIENCE * self.settings.election_timeout
-        # A member whose files are gone no longer cuts its log, whatever its disk does.
-        if self.gate.stalled_seconds > patience and self._missing_file is None:
+        if self.gate.stalled_seconds > STALL_PATIENCE * self.settings.election_timeout:
             yield (
                 Condition.ENGINE_STALLED,
                 f"the store in {self.store.engines.directory} has accepted no writes"

@@ -29,6 +29,7 @@ from attrs import define, evolve, field
 
 from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.database import NoSpace, NoSpaceForHistory
+from kvdb.health import Condition, Health
 from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.node.storage.log_bound import LogBound
 from kvdb.raft.messages import Entry
@@ -89,6 +90,7 @@ class WriteGate:
     _store: Store
     _disk: DiskHealth
     _log_bound: LogBound
+    _health: Health
     _warnings: RateLimitedLog
     others_full: str = ""
     allowance: float = math.inf
@@ -267,16 +269,19 @@ class WriteGate:
         self.is_tight = self._disk.flush_room() < most
         backlog = self._store.engine.backlog
         self.is_stalled = backlog >= FULL_BACKLOG
+        # A member whose files are gone compacts nothing, so no write waits for that.
+        compacts = Condition.DATA_GONE not in self._health.conditions
         # A hung flush stops writes at the log's bound, before the backlog is full.
         self._waits_for_flush = (
-            self._store.flushing
+            compacts
+            and self._store.flushing
             and self._store.durable_index == self._durable_index
             and self._log_bound.is_reached()
         )
         self._durable_index = self._store.durable_index
         is_waiting = self.is_stalled or self._waits_for_flush
         self.stalled_seconds = self.stalled_seconds + seconds if is_waiting else 0
-        rate = self.space_rate
+        rate = self.space_rate if compacts else math.inf
         self._is_behind = backlog >= SLOW_BACKLOG
         is_used_up = rate < math.inf and self.allowance <= 0
         self._waits_for_space = is_used_up and not (self._is_behind or is_waiting)

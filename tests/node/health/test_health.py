@@ -16,6 +16,7 @@ from kvdb.node.health.peer_leads import PeerLeads
 from kvdb.node.node import Node
 from kvdb.node.storage.disk_health import DiskHealth
 from kvdb.peer.handshake import Refusal, RefusalCode
+from kvdb.raft.messages import Entry
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.engine.base import FULL_BACKLOG
 from kvdb.store.engine.memory import CORRUPT_BLOCK, MemoryEngines
@@ -633,6 +634,21 @@ def test_a_member_whose_files_are_gone_does_not_blame_its_disk(monkeypatch):
     cluster.run(12)
     assert Condition.DATA_GONE in node.health.conditions
     assert Condition.ENGINE_STALLED not in node.health.conditions
+    assert not node.status().warnings
+    node.pump.gate.space_rate = node.pump.gate.allowance = 0
+    cluster.run(1)
+    assert not node.status().warnings
+
+
+def test_a_member_whose_files_are_gone_begins_no_flush(monkeypatch):
+    """It may still apply entries that were committed before."""
+    cluster = Cluster(1, snapshot_count=50)
+    node = cluster.leader()
+    monkeypatch.setattr(MemoryEngines, "missing_file", lambda _: "/store/CURRENT")
+    wait_for(cluster, node, Condition.DATA_GONE)
+    last = node.log.last_index()
+    node.pump._notify_applied([Entry(index=last, term=node.raft.term)] * 50, 50)
+    assert not node.store.flushing
 
 
 def test_a_member_whose_files_are_gone_ends_its_sweep(monkeypatch):
