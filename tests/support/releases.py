@@ -24,6 +24,7 @@ RELEASES = {
     "ab279a3": 10,
     "961cdab": 10,
     "bd80304": 10,
+    "5251bde": 11,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
