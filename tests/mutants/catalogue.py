@@ -2945,6 +2945,13 @@ MUTANTS: Final = (
         tests="tests/contract -k stream",
     ),
     Mutant(
+        "etcd: RangeStream sends the header after the last key",
+        "etcd/services/range_stream.py",
+        "        yield first_field(last.SerializeToString() + chunk)",
+        "        yield from map(first_field, (chunk, last.SerializeToString()))",
+        tests="tests/etcd/services/test_pages.py -k fills",
+    ),
+    Mutant(
         "shortcut: a merged log job loses its need for a sync",
         "node/storage/log_writer.py",
         "            last.must_sync |= job.must_sync\n",

@@ -6,6 +6,7 @@ import pytest
 
 from kvdb.etcd.calls import LongResponse
 from kvdb.etcd.messages import RangeResponse, RangeStreamResponse
+from kvdb.etcd.services import range_stream
 from kvdb.queries import range_query
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.engine.memory import MemoryView
@@ -25,6 +26,16 @@ def streamed_page(member, **request):
     for chunk in call(member, "RangeStream", {**ALL, **request}).sent:
         merged.MergeFrom(chunk)
     return merged.range_response
+
+
+def kubernetes_page(member, **request):
+    """Read a stream as Kubernetes does: only up to the chunk that fills the page."""
+    merged = RangeResponse()
+    for chunk in call(member, "RangeStream", {**ALL, **request}).sent:
+        merged.MergeFrom(chunk.range_response)
+        if len(merged.kvs) >= request["limit"]:
+            break
+    return merged
 
 
 def after(response):
@@ -91,6 +102,31 @@ def test_pages_are_those_of_the_whole_range(monkeypatch, seed):
         if "sort_order" in request or "sort_target" not in request:
             assert response.kvs[:] == whole.kvs[: limit or None]
         start = after(response) if response.more else b"\0"
+
+
+@pytest.mark.parametrize("is_past", [False, True])
+@pytest.mark.parametrize("limit", [1, 3, 4, 5, 8, 24, 25])
+@pytest.mark.parametrize(
+    ("bound", "value"), [("CHUNK_KEYS", 4), ("CHUNK_RECORD_BYTES", 1)]
+)
+def test_the_chunk_that_fills_a_page_completes_it(
+    monkeypatch, bound, value, limit, is_past
+):
+    monkeypatch.setattr(range_stream, bound, value)
+    member = with_keys(24)
+    request = {"limit": limit}
+    if is_past:
+        request["revision"] = member.database.store.revision
+        for number in range(0, 30, 2):
+            member.database.write(Delete(b"%05d" % number))
+            member.database.write(Put(b"%05d+" % number, b"later"))
+    keys, has_more = [], True
+    while has_more:
+        found = kubernetes_page(member, **request)
+        assert found == page(member, **request)
+        keys += [int(one.key) for one in found.kvs]
+        request["key"], has_more = after(found), found.more
+    assert keys == list(range(24))
 
 
 def test_a_page_of_a_compacted_revision():

@@ -181,6 +181,13 @@ def test_streams_end_when_the_server_stops(server: Server) -> None:
     assert unary.stream.status == Code.OK
 
 
+def test_a_finite_stream_goes_on_when_the_server_stops(server: Server) -> None:
+    made = server.call(SNAPSHOT).say(SnapshotRequest())
+    made.handler.stopping()
+    server.streams[0].responses.finish()
+    assert made.stream.status == Code.OK
+
+
 @pytest.mark.logs_errors
 def test_an_unexpected_exception_is_not_shown(server: Server) -> None:
     server.answer = RuntimeError("secret")
