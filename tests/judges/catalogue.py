@@ -63,10 +63,14 @@ class Bench:
         """The programs of a Python environment."""
         return environment(self.kept / name, requirements)
 
-    def on_cluster(self, judge: Callable[..., None], *programs: object) -> Checks:
+    def on_cluster(
+        self, judge: Callable[..., None], *programs: object, is_secured: bool = False
+    ) -> Checks:
         """Call a judge with three members; if it cannot go on, its checks are kept."""
         checks = Checks()
-        with running_cluster(self.program, self.directory, 3) as store:
+        with running_cluster(
+            self.program, self.directory, 3, is_secured=is_secured
+        ) as store:
             try:
                 judge(store, checks, *programs)
             except Exception as error:
@@ -217,8 +221,9 @@ def kubernetes_programs(bench: Bench) -> dict[str, str]:
 
 
 def with_kubernetes(bench: Bench) -> Checks:
-    """A control plane."""
-    return bench.on_cluster(kubernetes.judge, kubernetes_programs(bench))
+    """A control plane that logs in with a certificate, as the manual recommends."""
+    programs = kubernetes_programs(bench)
+    return bench.on_cluster(kubernetes.judge, programs, is_secured=True)
 
 
 def moving_kubernetes(bench: Bench) -> Checks:
@@ -296,7 +301,7 @@ JUDGES: Final = (
     Judge("dynamo", with_dynamo, 7),
     Judge("patroni-etcd3", patroni_client, 26),
     Judge("patroni", with_patroni, 13),
-    Judge("kubernetes", with_kubernetes, 56),
+    Judge("kubernetes", with_kubernetes, 57),
     Judge("move", moving_kubernetes, 20),
     Judge(
         "clientv3",

@@ -123,6 +123,10 @@ class ControlPlane:
             "service-account-signing-key-file": pair.key,
             "service-cluster-ip-range": "198.51.100.0/24",
         }
+        if security := self.store.security:
+            server["etcd-cafile"] = security.authority.path
+            server["etcd-certfile"] = security.client.cert
+            server["etcd-keyfile"] = security.client.key
         start("kube-apiserver", {**server, **(more or {})})
         wait(self.is_ready, "the API server is ready", 120)
         # They exit when they lose their election, and nothing here restarts them.

@@ -262,6 +262,8 @@ class Work:
 def judge(store: Cluster, checks: Checks, programs: Mapping[str, str]) -> None:
     """@param programs: the path of each of `control_plane.PROGRAMS`."""
     work = Work(ControlPlane(store, programs), checks)
+    refusal = store.ask(0, "kv/range", {"key": "YQ=="}).body
+    checks.check("the store requires a user", b"user name is empty" in refusal, refusal)
     with ExitStack() as stack:
         work.plane.start(stack)
         began, before = time.monotonic(), store.processor_seconds()
