@@ -1,5 +1,6 @@
-# Three members.  Before you apply it, build the image from Containerfile, push it to a
-# registry, and set its name below.  See docs/guides/containers.md.
+# Three members without TLS or accounts, so every pod can read and write all keys;
+# kubernetes-tls.yaml has both.  Before you apply it, build the image from Containerfile,
+# push it to a registry, and set its name below.  See docs/guides/kubernetes.md.
 
 # Gives each pod a DNS name at which the other members reach it, even before it is ready.
 apiVersion: v1

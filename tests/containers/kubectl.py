@@ -128,6 +128,8 @@ def main(words):
                 pods.wait_until_ready(name)
         case ["wait", "--for=condition=Ready", pod, "--timeout", _]:
             pods.wait_until_ready(pod.removeprefix("pod/"))
+        case ["wait", "--for=delete", "pod", "--selector", "app=kvdb", "--timeout", _]:
+            assert not _members()
         case ["wait", "--for=delete", *names, "--timeout", _]:
             assert not {f"pod/{name}" for name in _members()} & set(names)
         case _:

@@ -45,7 +45,7 @@ def compose(site):
 
 def kubernetes(site):
     """The pods grow and shrink, lose a volume, get new addresses and are restored."""
-    site.type(*guide("Kubernetes"))
+    site.type(*guide("Run without TLS or accounts"))
     grow, shrink = guide("Change the number of pods")
     with site.step("a fourth pod is added", count=4):
         site.type(grow)
@@ -54,8 +54,8 @@ def kubernetes(site):
     _lose_pod_volume(site)
     scale = "kubectl scale statefulset/kvdb --replicas"
     _change_addresses(site, f"{scale} 0; {scale} 3; {_ROLLOUT}")
-    [save] = guide("Back up from Kubernetes")
-    _restore(site, save, "".join(guide("Restore in Kubernetes")))
+    [save] = guide("Back up")
+    _restore(site, save, "".join(guide("Restore")))
 
 
 def old_compose(site):
@@ -71,7 +71,7 @@ def old_compose(site):
 def old_kubernetes(site):
     """The ConfigMap and the volumes of 0.5.0 serve the current image and manifest."""
     images.use_checkout(images.RELEASED_TREE, images.RELEASED, CHECKOUT)
-    site.type(*guide("Kubernetes"))
+    site.type(*guide("Run without TLS or accounts"))
     upgrade, _ = guide("Upgrade the pods")
     with site.step("the current image with the old ConfigMap"):
         site.type(upgrade.replace("REGISTRY/kvdb:NEW", images.CURRENT))
@@ -79,7 +79,7 @@ def old_kubernetes(site):
     _lose_pod_volume(site)
     with site.step("the current manifest"):
         images.use_checkout(ROOT, images.CURRENT, CHECKOUT)
-        site.type(*guide("Kubernetes"))
+        site.type(*guide("Run without TLS or accounts"))
 
 
 @contextmanager
