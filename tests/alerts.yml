@@ -332,3 +332,21 @@ tests:
             exp_annotations:
               summary: "a could not catch up after an absence"
               description: "A member that has missed many writes builds a second store beside its own, and its disk has too little free space for that. Enlarge the disk."
+
+  - name: a warning lasts, and is repaired
+    interval: 1m
+    input_series:
+      - {series: 'kvdb_server_warning{job="kvdb", instance="a", name="nightly-backup"}', values: "0x10 1x20 0x10"}
+      - {series: 'kvdb_server_warning{job="kvdb", instance="a", name="broken-link"}', values: "0x17 1x3 0x20"}
+      - {series: 'kvdb_server_warning{job="kvdb", instance="a", name="no-encryption"}', values: "1x42"}
+      - {series: 'kvdb_server_warning{job="kvdb", instance="a", name="clock-skew"}', values: "1x42"}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: KvdbWarning, exp_alerts: []}
+      - eval_time: 20m
+        alertname: KvdbWarning
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kvdb, instance: a, name: nightly-backup}
+            exp_annotations:
+              summary: "a has the warning nightly-backup"
+              description: "kvdbctl status shows the warning's text, which says what to do."
+      - {eval_time: 33m, alertname: KvdbWarning, exp_alerts: []}

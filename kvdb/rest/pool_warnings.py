@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from kvdb.common.names.warnings import NamedWarning, WarningName
+from kvdb.database import NodeStatus
 from kvdb.telemetry.limits import Limit
 from kvdb.telemetry.pools import PoolUse
 
@@ -64,3 +66,13 @@ def pool_warnings(pools: Mapping[Limit, PoolUse]) -> Iterator[str]:
                 f" ({use.used:,} of {use.limit:,}{unit}), and a full pool refuses"
                 f" requests: {REMEDIES.get(limit, _ANY_POOL)}"
             )
+
+
+def all_warnings(
+    status: NodeStatus, pools: Mapping[Limit, PoolUse]
+) -> list[NamedWarning]:
+    """Return every warning of a member, as its status and its metrics show them."""
+    return [
+        *WarningName.OTHER.of_all(status.warnings),
+        *WarningName.POOL_NEARLY_FULL.of_all(pool_warnings(pools)),
+    ]
