@@ -67,7 +67,7 @@ class AuditFile:
             self._stream = Stream.open(str(self._path))
 
     def write(self, lines: Sequence[bytes]) -> None:
-        if self._is_regular and self._was_moved():
+        if self._is_regular and not self._stream.is_at(self._path):
             old = self._stream
             # If the new file cannot be created, the old one is better than none.
             with suppress(OSError):
@@ -89,13 +89,6 @@ class AuditFile:
             raise
         if not os.fstat(descriptor).st_nlink:
             raise FileNotFoundError("the lines went to a deleted file")
-
-    def _was_moved(self) -> bool:
-        try:
-            named = self._path.stat()
-        except OSError:
-            return True
-        return not os.path.samestat(named, os.fstat(self._stream.fileno()))
 
     def rotate(self) -> None:
         """Do nothing: another program rotates the file."""

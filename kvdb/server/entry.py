@@ -14,7 +14,7 @@ import sys
 from io import TextIOWrapper
 from typing import Final, NoReturn
 
-from kvdb.server.termination import terminate
+from kvdb.server.termination import survive_reloads, terminate
 
 _ONLY_PRINTING: Final = frozenset({"h", "help", "version"})
 """The options, without their dashes, that print a text instead of starting a member."""
@@ -28,6 +28,7 @@ def main() -> NoReturn:
     for number in (signal.SIGINT, signal.SIGTERM):
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, terminate)
+    survive_reloads()
     only_prints = any(word.lstrip("-") in _ONLY_PRINTING for word in sys.argv[1:])
     if only_prints and isinstance(sys.stdout, TextIOWrapper):
         # Otherwise a closed pipe would be noticed only while Python exits, which
