@@ -239,3 +239,34 @@ def test_a_member_starts_although_the_threads_for_s3_are_refused():
         check=True,
     )
     assert "has refused the threads for S3" in done.stdout
+
+
+_OPEN_A_STORE = """
+import ctypes
+from contextlib import closing
+from kvdb.store.engine.rocks import RocksEngine
+
+with closing(RocksEngine("own")):
+    # From now on, each thread asks for a stack for which no system has room.
+    libc, attributes = ctypes.CDLL(None), ctypes.create_string_buffer(1024)
+    libc.pthread_attr_init(attributes)
+    libc.pthread_attr_setstacksize(attributes, ctypes.c_size_t(1 << 60))
+    assert libc.pthread_setattr_default_np(attributes) == 0
+    with closing(RocksEngine("received")) as engine:
+        engine.write({b"key": b"value"})
+    with closing(RocksEngine("received")) as engine:
+        print(engine.get(b"key"))
+"""
+
+
+@pytest.mark.slow
+def test_a_second_store_opens_although_threads_are_refused(tmp_path):
+    done = subprocess.run(
+        [sys.executable, "-c", _OPEN_A_STORE],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE,
+        check=False,
+    )
+    assert (done.returncode, done.stdout) == (0, "b'value'\n"), done.stderr
