@@ -49,7 +49,15 @@ def test_scraping_and_a_forgotten_password(shell: Shell) -> None:
     read = Step("kvdbctl get /a", ["1"])
     shell.type([ADMIN, Step("echo lost | kvdbctl user passwd root", ANYTHING)])
     reset = steps_of("docs/guides/troubleshooting.md", "A forgotten password")
-    shell.type([ADMIN, Step(f"! {read.command}", ANYTHING), *reset, read])
+    password = "kvdb-cluster/admin/password"
+    is_private = Step(f"stat -c %a {password}", ["600"])
+    for loss in ("true", f": >{password}", f"rm {password}"):
+        refused = Step(f"umask 022; {loss}; ! {read.command}", ANYTHING)
+        shell.type([ADMIN, refused, *reset, read, is_private])
+
+    [change, *_] = steps_of("docs/guides/accounts.md", "Change or remove a user")
+    for_root = change.command.replace("ann.password", password).replace("ann", "root")
+    shell.type([ADMIN, Step(f"umask 022; {for_root}", ANYTHING), read, is_private])
 
     # `recover` refuses the data directory until the member has exited.
     recover = (
@@ -61,7 +69,10 @@ def test_scraping_and_a_forgotten_password(shell: Shell) -> None:
             ADMIN,
             Step(f"kill $(<member.pid); until {recover}; do sleep 0.1; done", ANYTHING),
             start("--data-dir data-recovered"),
-            Step("kvdbctl health --wait 30", ANYTHING),
+            Step(
+                "kvdbctl --profile kvdb-cluster/client-root health --wait 30", ANYTHING
+            ),
+            *reset,
             Step("! kvdbctl user list 2>&1 | grep prometheus"),
             read,
         ]
