@@ -85,6 +85,8 @@ class DiskHealth:
     _next_low_space_check: float = 0.0
     _is_low: bool = False
     _free: int = sys.maxsize  # under the store
+    # By directory, as last measured, so that a status or a scrape touches no disk.
+    _measured: dict[str, Space] = field(factory=dict, init=False)
     _recent_free: deque[int] = field(factory=lambda: deque(maxlen=TREND_TICKS))
 
     @property
@@ -109,7 +111,8 @@ class DiskHealth:
         spare = SPARE_SEGMENTS * self._settings.segment_bytes
         store = self._data.store
         self.full = None
-        for directory, space in self._spaces():
+        self._measured = dict(self._spaces())
+        for directory, space in self._measured.items():
             has_store = directory == store.engines.directory
             if has_store:
                 self._free = space.free
@@ -175,10 +178,10 @@ class DiskHealth:
     def fullest(self) -> tuple[str, Space] | None:
         """
         The directory, of the log or the store, whose disk has the least free space,
-        together with that disk's free and total bytes.  None if the file system does
-        not report them.
+        together with that disk's free and total bytes, as last measured.  None if the
+        file system does not report them.
         """
-        return min(self._spaces(), key=lambda found: found[1].free, default=None)
+        return min(self._measured.items(), key=lambda one: one[1].free, default=None)
 
     def has_reserve(self, times: int = 1) -> bool:
         """
@@ -263,7 +266,7 @@ class DiskHealth:
         # A large store reserves space for compactions, and may refuse writes while more
         # than `bound` is free.  The alarm must come before that.
         store = self._data.store
-        of_store = self._data.log.space(store.engines.directory)
+        of_store = self._measured.get(store.engines.directory)
         kept = ""
         if space.free >= bound:
             if of_store is None or of_store.free >= bound + MAX_RESERVE_BYTES:

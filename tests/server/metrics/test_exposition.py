@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
 from functools import partial
@@ -15,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvdb.database import NodeStatus
 from kvdb.node.writes.write_window import COMMAND_WORK, WriteWindow
 from kvdb.rest.routes import label_of
+from kvdb.server.metrics.exposition import Metrics
 from kvdb.server.metrics.table import METRICS
 from kvdb.store.commands import Delete, Put
 from kvdb.telemetry.histogram import BOUNDS, Histogram, quantile
@@ -104,6 +106,19 @@ class CountingTests(SynchronousTestCase):
         server.database.write(Delete(b"/a"))
         took = dict(talk.protocol.factory.durations())["key, plain"]
         self.assertEqual(sum(took.counts), 2)
+
+
+@with_nodes(1)
+async def test_a_scrape_touches_no_disk(nodes: Nodes) -> None:
+    member = nodes.running[1]
+    metrics = Metrics(
+        member.node_service.node, member.node_service.peers, tuple, True, None
+    )
+    metrics.add_site(member.http.site)
+    with patch("os.statvfs") as space, patch("os.stat", wraps=os.stat) as stat:
+        found = samples(metrics.exposition("")[0])
+    assert found["kvdb_disk_free_bytes{}"] > 0
+    assert (space.call_args_list, stat.call_args_list) == ([], [])
 
 
 @with_nodes(3)
