@@ -251,7 +251,6 @@ class SetUpTests(SynchronousTestCase):
 
         path = directory / "own.log"
         path.touch(0o640)
-        (directory / "own.log.100").touch()
         umasks: list[int] = []
         self.patch(os, "umask", umasks.append)
         runner: Any = {"nodaemon": 0, "logfile": str(path)}
