@@ -96,7 +96,9 @@ APPLIED_LIMITS: Final[Mapping[Reason, tuple[Limit, str]]] = {
     Reason.TOO_MANY_LEASES: (
         Limit.LEASES,
         f"there are {MAX_LEASES} leases, which is the maximum apart from a reserve of"
-        f" {RESERVED_LEASES} for those that clients create explicitly",
+        f" {RESERVED_LEASES} for those that clients create explicitly.  Each put with a"
+        " ttl needs a new lease, even for a key that has one: retry when keys have"
+        " expired, choose a shorter ttl, or attach many keys to one lease",
     ),
     Reason.TOO_MANY_ACCOUNTS: (
         Limit.ACCOUNTS,

@@ -98,6 +98,16 @@ def test_a_large_deletion_abandons_all_leases_but_the_one_it_claims(store):
     assert set(store.leases.abandoned) == set(ids)
 
 
+@pytest.mark.parametrize("limit", [1, 2, 10])
+def test_pages_of_leases_cross_the_lists_of_ids(store, limit):
+    ids = [7, (1 << 56) - 1, 1 << 56, (1 << 56) + 1, 5 << 56, (1 << 63) - 1]
+    do(store, *(GrantLease(one, DAY) for one in (9, *ids[:0:-1])), EndLease(9))
+    for table in store.leases, LeaseTable.load(store.engine):
+        for start in 0, *ids, 2 << 56, 1 << 64:
+            wanted = [one for one in ids if one >= start][:limit]
+            assert [one.id for one in table.page(start, limit)] == wanted
+
+
 def test_a_restart_keeps_the_order(store):
     for one in 9, 3, 5:
         do(store, Put(b"/k", b"", lease=one, ttl=DAY))
@@ -111,6 +121,8 @@ def test_a_put_that_gets_no_lease_changes_nothing_and_may_be_retried(
     put = Put(b"/new", b"", idempotency_key=b"x", lease=8, ttl=DAY)
     assert do(store, put)[0].reason is Reason.TOO_MANY_LEASES
     assert store.get(b"/new") is None
+    rewrite = Put(b"/k", b"", lease=8, ttl=DAY)  # its old lease stays until it ends
+    assert do(store, rewrite)[0].reason is Reason.TOO_MANY_LEASES
     do(store, EndLease(7))
     assert do(store, put)[0].status is OutcomeStatus.DONE
 

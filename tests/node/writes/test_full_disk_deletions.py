@@ -12,14 +12,8 @@ from kvdb.store import transactor
 from kvdb.store.commands import EndLease, GrantLease, OutcomeStatus
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
 from tests.node.cluster import Cluster
+from tests.node.full_disk import fill_disk
 from tests.support.lease_ends import end_lease
-
-
-def fill_disk(cluster, node):
-    # Less than the log keeps in reserve, and more than a flush needs.
-    cluster.machines[1].disk.space = node.settings.segment_bytes * 2
-    cluster.run(1)
-    assert node.is_full()
 
 
 @pytest.mark.parametrize(
