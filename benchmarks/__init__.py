@@ -24,6 +24,7 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 `scale`                the suite scale
 `cliffs`               the suite cliffs
 `recipes`              the suite recipes
+`expiry`               the suite expiry
 `idle`                 the suite idle
 `flood`                the suite flood, and the flood check
 `proxies`              nginx and HAProxy, as the guide configures them

@@ -27,6 +27,7 @@ from benchmarks.cliffs.pieces import PIECES
 from benchmarks.cliffs.suite import cliffs
 from benchmarks.comparison import http, renewals, small_pages, tls, tls_open
 from benchmarks.counts import counts
+from benchmarks.expiry import expiry
 from benchmarks.flood.suite import flood
 from benchmarks.footprint import memory
 from benchmarks.goals import clear_losses, goals
@@ -64,6 +65,7 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "recipes": recipes,
     "idle": idle,
     "flood": flood,
+    "expiry": expiry,
     "slow": slow,
     "large": large,
 }
@@ -128,6 +130,7 @@ QUICK: Final[dict[str, object]] = {
     "idle_seconds": 4,
     "flood_factors": (2.0,),
     "flood_seconds": 3,
+    "burst_keys": 1000,
     "cells": ("sync-0.1s", "link-100mbit"),
     "slow_seconds": 1,
     "large_keys": 10_000,
@@ -270,6 +273,7 @@ def parse(arguments: list[str] | None) -> Settings:
         type=_number,
         help="of the time for which etcd's members run in the suite flood",
     )
+    add("--burst-keys", type=_number, help="in the suite expiry; 100000 by default")
     add(
         "--cells",
         type=_names(tuple(CELLS)),

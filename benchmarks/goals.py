@@ -14,7 +14,7 @@ from typing import Final
 
 from attrs import frozen
 
-from benchmarks import counts, footprint, http_costs, python_client
+from benchmarks import counts, expiry, footprint, http_costs, python_client
 from benchmarks.cliffs import pieces
 from benchmarks.idle import suite as idle
 from benchmarks.large import suite as large
@@ -66,6 +66,9 @@ FLOOD_RECOVERY_SECONDS: Final = 5
 
 FLOOD_SUCCESS_PERCENT: Final = 33
 """The least rate of successful puts during a flood, as a percentage of the capacity."""
+
+LOCK_LATE_SECONDS: Final = 2.0
+"""The longest time by which a burst of expiring keys may delay the end of a lock."""
 
 LARGE_GROWTH: Final = 15
 """The most by which the CPU time of a step grows with ten times the data."""
@@ -123,6 +126,7 @@ def goals(results: Results, settings: Settings) -> list[Goal]:
         *_cliffs(results, settings),
         *_idle(results, settings),
         *_floods(results),
+        *_expiry(results, settings),
         *_failures(results, settings),
         *_large(results, settings),
     ]
@@ -278,6 +282,13 @@ def _floods(results: Results) -> Iterator[Goal]:
         yield Goal(f"{one.label}: sessions ended", ended, 0, is_upper_bound=True)
         what = f"{one.label}: successful puts, % of the capacity"
         yield Goal(what, percent, FLOOD_SUCCESS_PERCENT)
+
+
+def _expiry(results: Results, settings: Settings) -> Iterator[Goal]:
+    if expiry.SUITE in settings.suites:
+        found = median_cost(results.costs, Kvdb.name, expiry.LATENESS)
+        what = f"{expiry.SUITE}: {expiry.LATENESS}, seconds"
+        yield Goal(what, found, LOCK_LATE_SECONDS, is_upper_bound=True)
 
 
 def _failures(results: Results, settings: Settings) -> Iterator[Goal]:

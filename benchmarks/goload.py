@@ -132,7 +132,7 @@ class Goload:
         command += ["-kind", load.kind.value, "-skew", load.skew.value]
         command += ["-connections", str(load.connections), "-seconds", str(seconds)]
         command += ["-value-bytes", str(load.value_bytes), "-keys", str(keys)]
-        command += ["-seed", str(load.seed)]
+        command += ["-seed", str(load.seed), "-ttl", str(load.ttl)]
         command += ["-callers", str(load.callers), "-span", str(load.span)]
         command += ["-watchers", str(load.watchers), "-starts", str(load.starts)]
         return [*command, "-prefix", load.prefix]

@@ -39,6 +39,12 @@ class Kind(Enum):
     GET = "get"
     """Linearizable reads."""
 
+    EXPIRE = "expire"
+    """Puts of keys that expire after `Load.ttl`; over gRPC, each with a grant."""
+
+    BURST = "burst"
+    """One such put of every key, so that all expire `Load.ttl` after the start."""
+
     # The following ones require gRPC.
 
     UPDATE = "update"
@@ -70,7 +76,7 @@ class Kind(Enum):
     @property
     def reads(self) -> bool:
         """Whether keys must be preloaded."""
-        return self not in (Kind.PUT, Kind.FILL)
+        return self not in (Kind.PUT, Kind.EXPIRE, Kind.BURST, Kind.FILL)
 
 
 class Skew(Enum):
@@ -94,6 +100,7 @@ class Load:
     @ivar logs_in: whether requests carry the token of the user in `accounts`.
     @ivar starts: the range of a page or a count starts at a random one of this many
         first keys.  A count requires it; with 0, a page starts at any key.
+    @ivar ttl: the seconds after which keys expire.  Only the Go client supports it.
     """
 
     kind: Kind
@@ -109,6 +116,7 @@ class Load:
     all_members: bool = False
     starts: int = 0
     logs_in: bool = False
+    ttl: int = 0
 
     @property
     def filled_keys(self) -> int:

@@ -17,7 +17,7 @@ from benchmarks.slow.cells import CELLS
 SUITES: Final = (
     *("tls", "tls-open", "small-pages", "http", "renewals", "counts", "http-costs"),
     *("client", "failover", "memory", "scale", "cliffs", "recipes", "idle", "flood"),
-    *("slow", "large"),
+    *("expiry", "slow", "large"),
 )
 """In the order in which they run."""
 
@@ -50,6 +50,7 @@ class Settings:
     @ivar flood_seconds: the duration of each flood.
     @ivar flood_etcd_percent: the share of the time for which etcd's members run in the
         suite flood.
+    @ivar burst_keys: how many keys fall due together in the suite expiry.
     @ivar cells: the names of the cells of the suite slow.
     @ivar slow_seconds: the duration of the load in the suite slow.
     @ivar clusters_at_once: how many clusters the suite slow measures at the same time.
@@ -89,6 +90,7 @@ class Settings:
     flood_factors: tuple[float, ...] = (1.5, 2.0, 3.0)
     flood_seconds: int = 15
     flood_etcd_percent: int = 60
+    burst_keys: int = 100_000
     cells: tuple[str, ...] = tuple(CELLS)
     slow_seconds: int = 60
     clusters_at_once: int = 6

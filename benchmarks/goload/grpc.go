@@ -113,6 +113,18 @@ func (c *grpcCaller) put(key int) error {
 	return err
 }
 
+// In etcd's API, a key that expires takes a grant and a put.
+func (c *grpcCaller) putWithTTL(key, ttl int) error {
+	ending, cancel := context.WithTimeout(context.Background(), answerTime)
+	defer cancel()
+	granted, err := c.client.Grant(ending, int64(ttl))
+	if err != nil {
+		return err
+	}
+	_, err = c.client.Put(ending, keyName(key), string(c.values.of(key)), clientv3.WithLease(granted.ID))
+	return err
+}
+
 func (c *grpcCaller) get(key int) error {
 	ending, cancel := context.WithTimeout(context.Background(), answerTime)
 	defer cancel()

@@ -88,12 +88,17 @@ func (c *httpCaller) other(s *settings, _ *source) error {
 }
 
 func (c *httpCaller) put(key int) error {
+	return c.putAt("/"+keyName(key), key)
+}
+
+// Sends the value of a key to a path, which may have a query.
+func (c *httpCaller) putAt(path string, key int) error {
 	var token [idempotencyBytes]byte
 	if _, err := rand.Read(token[:]); err != nil {
 		return err
 	}
 	header := fmt.Sprintf("Idempotency-Key: \"%x\"\r\nX-Kvdb-Require-Leader: true\r\n", token)
-	return c.ask("PUT", "/"+keyName(key), header, c.values.of(key))
+	return c.ask("PUT", path, header, c.values.of(key))
 }
 
 func (c *httpCaller) get(key int) error {

@@ -25,6 +25,7 @@ const grace = 10 * time.Second
 // A caller has one request in flight at a time.
 type caller interface {
 	put(key int) error
+	putWithTTL(key, ttl int) error
 	get(key int) error
 	// Sends a request of a kind that only gRPC supports.
 	other(s *settings, keys *source) error
@@ -100,6 +101,10 @@ func ask(s *settings, keys *source, one caller) error {
 		return one.put(keys.draw())
 	case "get":
 		return one.get(keys.draw())
+	case "expire":
+		return putExpiring(s, keys, one)
+	case "burst":
+		return putIntoBurst(s, one)
 	default:
 		return one.other(s, keys)
 	}
@@ -131,7 +136,7 @@ func closed(s *settings, callers []caller) *figures {
 			for sent := time.Now(); sent.Before(end); {
 				err := ask(s, keys, one)
 				answered := time.Now()
-				if answered.After(end) {
+				if answered.After(end) || err == errNoMoreWork {
 					return
 				}
 				noted.note(answered.Sub(sent), err)
@@ -233,7 +238,7 @@ func main() {
 	flag.StringVar(&s.user, "user", "", "over gRPC or kvdb's HTTP API: send this user's token")
 	flag.StringVar(&s.password, "password", "", "of -user")
 	flag.StringVar(&s.userAgent, "user-agent", "", "over kvdb's HTTP API: the header User-Agent")
-	flag.StringVar(&s.kind, "kind", "put", "put or get; over gRPC also"+
+	flag.StringVar(&s.kind, "kind", "put", "put, get, expire or burst; over gRPC also"+
 		" update, three-puts, page, count, fill, lock, register and renew")
 	flag.StringVar(&s.skew, "skew", "uniform", "uniform or zipfian")
 	flag.IntVar(&s.connections, "connections", 1, "how many")
@@ -255,7 +260,7 @@ func main() {
 	flag.IntVar(&s.bystanders, "bystanders", 0, "hold this many sessions until standard input ends")
 	flag.StringVar(&s.floodLoad, "flood-load", "", "with -flood: run a cell of the flood check with this load")
 	flag.IntVar(&s.idleClients, "idle", 0, "run this many idle clients until standard input ends")
-	flag.IntVar(&s.ttl, "ttl", 0, "of all sessions, in seconds; with -bystanders, 0 for 5 to 10")
+	flag.IntVar(&s.ttl, "ttl", 0, "of all sessions or expiring keys, in seconds; with -bystanders, 0 for 5 to 10")
 	flag.Parse()
 	if s.callers == 0 {
 		s.callers = s.connections

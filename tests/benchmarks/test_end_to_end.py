@@ -55,6 +55,21 @@ def test_the_suite_large_takes_every_step_and_leaves_no_data(tmp_path: Path) -> 
     assert not list(data.iterdir())
 
 
+@pytest.mark.slow
+def test_the_suite_expiry_measures_every_figure(tmp_path: Path) -> None:
+    if not (shutil.which("go") and shutil.which("wrk") and ETCD_CLIENT.is_dir()):
+        pytest.skip("Go, wrk or etcd's client for Go is not installed")
+    done = benchmarks(
+        *("--quick", "--suites", "expiry", "--systems", "kvdb,kvdb-grpc"),
+        *("--burst-keys", "300", "--output", str(tmp_path)),
+        seconds=BUILD_SECONDS + 2 * PATIENCE,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    results = json.loads((tmp_path / "results.json").read_text())
+    assert len(results["measurements"]) == len(results["costs"]) == 3
+    assert results["goals"][-1]["measured"] > 0
+
+
 def test_the_suite_large_refuses_a_disk_that_is_too_small(tmp_path: Path) -> None:
     done = benchmarks(
         *("--suites", "large", "--large-keys", str(10**13)),
