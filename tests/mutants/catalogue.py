@@ -2595,8 +2595,8 @@ MUTANTS: Final = (
     Mutant(
         "the rest of a lease shares an entry on a full disk",
         "node/leases/lease_expiry.py",
-        "elif lease.is_ending or self",
-        "elif self",
+        "if lease.is_ending or self",
+        "if self",
         tests="tests/node/leases/test_shared_entries.py -k full_disk",
     ),
     Mutant(
@@ -2626,6 +2626,20 @@ MUTANTS: Final = (
         "self._ids[start >> 56 :]",
         "self._ids[start >> 56 :][:1]",
         tests="tests/node/leases/test_abandoned_leases.py -k pages",
+    ),
+    Mutant(
+        "a batch of small leases waits for the end of a large one",
+        "node/leases/lease_expiry.py",
+        "small = 0 if keys else len(ends)",
+        "small = len(ends)",
+        tests="tests/node/leases/test_shared_entries.py -k any_number",
+    ),
+    Mutant(
+        "large leases use up a batch of small ones",
+        "node/leases/lease_expiry.py",
+        "                self._large.add(lease)\n",
+        "                self._large.add(lease)\n                self._allowance -= 1\n",
+        tests="tests/node/leases/test_shared_entries.py -k any_number",
     ),
     Mutant(
         "the sweeps of one turn have a time limit each",

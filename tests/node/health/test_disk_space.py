@@ -33,6 +33,7 @@ class LittleSpace(SynchronousTestCase):
         disk.space = 200 << 20
         self.assertEqual((list(node.status().alarms), said()), ([], []))
         disk.space = 50 << 20
+        cluster.run(node.settings.tick)
         [alarm] = node.status().alarms
         self.assertEqual(
             alarm,
@@ -48,6 +49,7 @@ class LittleSpace(SynchronousTestCase):
         cluster = Cluster(1, low_space_bytes=0)
         node = cluster.leader()
         cluster.machines[1].disk.space = 1 << 20
+        node.disk.check()
         self.assertEqual(list(node.status().alarms), [])
 
     def test_an_alarm_remains_while_the_disk_becomes_full(self) -> None:

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from twisted.internet.defer import fail, gatherResults
+from twisted.internet.defer import Deferred, fail, gatherResults
 
 from kvdb.database import NoSpace
 from kvdb.node.leases import lease_expiry
@@ -67,7 +67,10 @@ def order_of(entries):
     ("keys", "value_bytes", "most"),
     [(0, 0, 125), (1, 0, 125), (10, 0, 13), (1, 50 << 10, 5)],
 )
-def test_keys_and_values_bound_an_entry(cluster, entries, keys, value_bytes, most):
+def test_keys_and_values_bound_an_entry(
+    cluster, entries, monkeypatch, keys, value_bytes, most
+):
+    monkeypatch.setattr(lease_expiry, "MAX_ENDED_PER_TICK", 1000)
     leases, value = range(1, 3 * most), bytes(value_bytes)
     write_all(cluster, [x for one in leases for x in with_keys(one, keys, value)])
     expire(cluster)
@@ -98,6 +101,22 @@ def test_a_lease_with_few_keys_never_waits_for_large_ones(
     write_all(cluster, [*large, *with_keys(99, SMALL_LEASE_KEYS, bytes(value_bytes))])
     expire(cluster)
     assert order_of(entries).index(99) == 0
+
+
+def test_small_leases_pass_any_number_of_large_ones(cluster, monkeypatch):
+    """The end of a large lease is in flight all the time, and keeps the store busy."""
+    monkeypatch.setattr(lease_expiry, "MAX_ENDED_PER_TICK", 2)
+    node = cluster.leader()
+    large = [x for one in range(1, 6) for x in with_keys(one, SMALL_LEASE_KEYS + 1)]
+    write_all(cluster, [*large, *(GrantLease(one, TTL) for one in range(6, 13))])
+    expiry, write = node.lease_expiry, node.lease_expiry.write
+
+    def hold_large(command):
+        is_large = isinstance(command, EndLease) and command.lease_id < 6
+        return Deferred() if is_large else write(command)
+
+    expiry.write, expiry.is_store_busy = hold_large, lambda: True
+    cluster.until(lambda: len(node.store.leases.by_id) == 5, TTL + 1)
 
 
 def test_a_lock_does_not_wait_for_keys_with_the_same_ttl(cluster, entries):
