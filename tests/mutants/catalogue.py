@@ -2644,9 +2644,16 @@ MUTANTS: Final = (
     Mutant(
         "the sweeps of one turn have a time limit each",
         "node/storage/sweeper.py",
-        "        elif is_over is None and self._lane.is_over():\n            return True\n",
-        "",
+        "if is_paused or self._lane.is_over():",
+        "if is_paused:",
         tests="tests/node/storage/test_sweeper.py -k share",
+    ),
+    Mutant(
+        "sweeps take every turn although each overruns",
+        "node/storage/sweeper.py",
+        "if is_paused or self._lane.is_over():",
+        "if self._lane.is_over():",
+        tests="tests/node/storage/test_sweeper.py -k overruns",
     ),
     Mutant(
         "a lease is forgotten although a client has claimed it meanwhile",

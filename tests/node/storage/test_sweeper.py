@@ -1,30 +1,47 @@
 """The sweeps of compacted history that run while a member is busy."""
 
+import pytest
+
 from kvdb.common.lanes import LANE_SECONDS
+from kvdb.node.storage.sweeper import Sweeper
 from kvdb.store.commands import Compact, Put
 from kvdb.store.store import Store
 from tests.node.cluster import Cluster
 
-READ_SECONDS = 3 * LANE_SECONDS
 
-
-def test_the_sweeps_of_one_turn_share_a_time_limit(monkeypatch):
+@pytest.fixture
+def sweep(monkeypatch):
+    """Has a member sweep ten times, and returns how many slices it has begun."""
     cluster, slices = Cluster(1), []
-    node = cluster.leader()
-
-    def read_slowly(*_):
-        slices.append(cluster.clock.seconds())
-        cluster.clock.rightNow += READ_SECONDS
-        return True
-
+    node, clock = cluster.leader(), cluster.clock
     for _ in range(3):
         cluster.result(node.write(Put(b"/k", b"")))
     monkeypatch.setattr(Store, "compact_slice", lambda *_: False)
     cluster.result(node.write(Compact(node.store.revision)))
     cluster.run(1)
-    monkeypatch.setattr(Store, "compact_slice", read_slowly)
     sweeper = node._compaction.sweeper
-    for _ in range(3):
-        sweeper.applied(1)
-        sweeper.ticked()
-    assert 1 <= len(slices) <= 2  # the first slice may begin before the lane measures
+    monkeypatch.setattr(Sweeper, "_wake_free_time", lambda _: None)
+
+    def sweep(slice_seconds, turn_seconds=None):
+        def compact_slowly(*_):
+            slices.append(clock.seconds())
+            clock.rightNow += slice_seconds
+            return True
+
+        monkeypatch.setattr(Store, "compact_slice", compact_slowly)
+        for _ in range(5):
+            sweeper.applied(1)
+            sweeper.ticked()
+            if turn_seconds is not None:
+                clock.advance(turn_seconds)
+        return len(slices)
+
+    return sweep
+
+
+def test_the_sweeps_of_one_turn_share_a_time_limit(sweep):
+    assert 1 <= sweep(LANE_SECONDS) <= 3  # a lane may begin to measure late
+
+
+def test_sweeps_pause_after_a_slice_that_overruns(sweep):
+    assert 1 <= sweep(10 * LANE_SECONDS, turn_seconds=5 * LANE_SECONDS) <= 2
