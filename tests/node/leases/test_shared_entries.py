@@ -107,16 +107,16 @@ def test_small_leases_pass_any_number_of_large_ones(cluster, monkeypatch):
     """The end of a large lease is in flight all the time, and keeps the store busy."""
     monkeypatch.setattr(lease_expiry, "MAX_ENDED_PER_TICK", 2)
     node = cluster.leader()
-    large = [x for one in range(1, 6) for x in with_keys(one, SMALL_LEASE_KEYS + 1)]
-    write_all(cluster, [*large, *(GrantLease(one, TTL) for one in range(6, 13))])
+    large = [x for one in range(1, 61) for x in with_keys(one, SMALL_LEASE_KEYS + 1)]
+    write_all(cluster, [*large, *(GrantLease(one, TTL) for one in range(61, 68))])
     expiry, write = node.lease_expiry, node.lease_expiry.write
 
     def hold_large(command):
-        is_large = isinstance(command, EndLease) and command.lease_id < 6
+        is_large = isinstance(command, EndLease) and command.lease_id <= 60
         return Deferred() if is_large else write(command)
 
     expiry.write, expiry.is_store_busy = hold_large, lambda: True
-    cluster.until(lambda: len(node.store.leases.by_id) == 5, TTL + 1)
+    cluster.until(lambda: len(node.store.leases.by_id) == 60, TTL + 1)
 
 
 def test_a_lock_does_not_wait_for_keys_with_the_same_ttl(cluster, entries):
