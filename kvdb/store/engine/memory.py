@@ -158,6 +158,10 @@ class MemoryEngine:
     def close(self) -> None:
         pass
 
+    def contents(self) -> dict[bytes, bytes]:
+        """Return all records in the order of their keys, also the corrupt ones."""
+        return dict(self._pairs.items())
+
     def crash(self) -> None:
         """
         Simulate a crash: lose all unflushed writes, and forget which reads failed.
