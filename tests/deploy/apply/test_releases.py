@@ -205,3 +205,20 @@ def test_a_recorded_token_stays_until_another_is_given(site):
     assert site.admin().record.source == old
     site.apply(source=new, no_upgrade=True)
     assert site.admin().record.source == "git+https://git.invalid/k"
+
+
+@pytest.mark.parametrize(
+    ("tags", "ending"),
+    [
+        (["py3-none-any"], "py3-none-any"),
+        (["cp311-cp311-linux_x86_64"], "cp311-cp311-linux_x86_64"),
+        (["cp311-cp311-a_1", "cp311-cp311-b_2"], "cp311-cp311-a_1.b_2"),
+    ],
+)
+def test_a_wheel_from_a_machine_keeps_its_tags(site, tags, ending):
+    for info in site.path.glob("*/opt/kvdb/releases/*/lib/*/*/*.dist-info"):
+        (info / "WHEEL").write_text("".join(f"Tag: {tag}\n" for tag in tags))
+    shutil.rmtree(site.admin_path / "releases")
+    site.apply(None, rebuild=True)
+    [wheel] = site.admin_path.glob("releases/*/*.whl")
+    assert wheel.name == f"kvdb_raft-1.0-{ending}.whl"
