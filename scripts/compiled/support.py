@@ -1,0 +1,54 @@
+"""What the classes of the compiled build use in place of attrs' generated code."""
+
+from __future__ import annotations
+
+from reprlib import recursive_repr
+from typing import TYPE_CHECKING, Any
+
+import attrs
+
+if TYPE_CHECKING:
+    from mypy_extensions import mypyc_attr
+else:
+
+    def mypyc_attr(**_):
+        """Stand in for the compiler's decorator, whose package members do not have."""
+        return lambda cls: cls
+
+
+__all__ = ["NOTHING", "attributes", "mypyc_attr", "repr_of"]
+
+NOTHING: Any = attrs.NOTHING
+"""Stands for an argument that was not given."""
+
+
+def attributes(*fields: tuple[str, bool, bool, bool]) -> Any:
+    """
+    Describe a class's fields for `attrs.evolve`, `attrs.asdict` and `attrs.fields`.
+
+    @param fields: the name of each, and its options `init`, `repr` and `eq`.
+    """
+    describe: Any = attrs.Attribute
+    return tuple(
+        describe(
+            name=name,
+            alias=name.lstrip("_"),
+            init=has_init,
+            repr=has_repr,
+            eq=has_eq,
+            default=NOTHING,
+            validator=None,
+            cmp=None,
+            hash=None,
+            inherited=False,
+        )
+        for name, has_init, has_repr, has_eq in fields
+    )
+
+
+@recursive_repr("...")
+def repr_of(instance: Any) -> str:
+    """Return the `repr` that attrs gives `instance`, without its hidden fields."""
+    shown = [one.name for one in instance.__attrs_attrs__ if one.repr]
+    fields = ", ".join(f"{name}={getattr(instance, name, NOTHING)!r}" for name in shown)
+    return f"{type(instance).__qualname__}({fields})"
