@@ -146,6 +146,8 @@ class Machine(FakeSystem):
             Path(words[2], "bin").mkdir(parents=True)
         elif words[:2] == ("-m", "pip"):
             self.site.step()
+            if "-cp30-" in words[-1]:
+                raise DeployError("not a supported wheel on this platform")
             packages = programs.parent / "lib/python3/site-packages"
             with zipfile.ZipFile(re.sub(r"\[[\w,]+]$", "", words[-1])) as archive:
                 archive.extractall(packages)

@@ -222,3 +222,15 @@ def test_a_wheel_from_a_machine_keeps_its_tags(site, tags, ending):
     site.apply(None, rebuild=True)
     [wheel] = site.admin_path.glob("releases/*/*.whl")
     assert wheel.name == f"kvdb_raft-1.0-{ending}.whl"
+
+
+def test_a_compiled_wheel_for_a_replaced_python_leaves_a_way_out(site):
+    [wheel] = site.admin_path.glob("releases/*/*.whl")
+    wheel.rename(wheel.with_name("kvdb_raft-1.0-cp30-cp30-linux_x86_64.whl"))
+    broken = site.machines[HOSTS[1]]
+    break_python(broken)
+    with pytest.raises(DeployError, match="return to plain Python"):
+        site.apply(None, no_upgrade=True)
+    site.apply("plain")
+    assert releases(site) == ["plain"] * 3
+    assert (site.restarts[0], site.fewest) == (broken.host, 2)
