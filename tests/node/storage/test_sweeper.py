@@ -3,7 +3,7 @@
 import pytest
 
 from kvdb.common.lanes import LANE_SECONDS
-from kvdb.node.storage.sweeper import Sweeper
+from kvdb.node.storage.sweeper import MAX_PAUSE_SECONDS, Sweeper
 from kvdb.store.commands import Compact, Put
 from kvdb.store.store import Store
 from tests.node.cluster import Cluster
@@ -45,3 +45,7 @@ def test_the_sweeps_of_one_turn_share_a_time_limit(sweep):
 
 def test_sweeps_pause_after_a_slice_that_overruns(sweep):
     assert 1 <= sweep(10 * LANE_SECONDS, turn_seconds=5 * LANE_SECONDS) <= 2
+
+
+def test_a_stall_of_the_disk_pauses_sweeps_only_briefly(sweep):
+    assert sweep(10.0, turn_seconds=MAX_PAUSE_SECONDS + LANE_SECONDS) >= 5
