@@ -11,7 +11,6 @@ import sysconfig
 from pathlib import Path
 from typing import Final
 
-from kvdb.common.version import COMPILED_LIBRARY
 from scripts.compiled.hierarchy import import_all
 from scripts.compiled.rewriting import CannotCompile, rewrite
 from scripts.compiled.syntax import SUPPORT
@@ -23,7 +22,7 @@ SETUP: Final = """
 from setuptools import setup
 from scripts.compiled.compiler import ParallelBuild, extensions
 
-found = extensions({paths!r}, {library!r})
+found = extensions({paths!r}, "kvdb_compiled")
 setup(ext_modules=found, cmdclass={{"build_ext": ParallelBuild}})
 """
 
@@ -68,8 +67,7 @@ def prepare(copy: Path) -> None:
     # The rewritten text goes into the wheel too, because tracebacks name its lines.
     for module, text in texts.items():
         (copy / path_of(module)).write_text(text)
-    library = COMPILED_LIBRARY.removesuffix("__mypyc")
-    setup = SETUP.format(paths=list(map(path_of, texts)), library=library)
+    setup = SETUP.format(paths=list(map(path_of, texts)))
     (copy / "setup.py").write_text(setup)
 
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 import ast
 import builtins
 import copy
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 import attrs
@@ -126,6 +126,7 @@ class Expansion:
     """
     The attrs class `cls`, of which attrs has made `plain`.
 
+    @ivar compiled: the names of the compiled modules.
     @ivar is_native: whether it becomes a native class.
     @ivar defaults: the assignments that must precede the class.
     """
@@ -133,6 +134,7 @@ class Expansion:
     cls: ast.ClassDef
     plain: Any
     declarations: Declarations
+    compiled: Collection[str]
     is_native: bool
     defaults: list[str] = attrs.field(factory=list, init=False)
 
@@ -152,6 +154,13 @@ class Expansion:
             raise Refused(cls, "an exception cannot be an attrs class")
         if is_frozen and (not self.is_native or any(map(attrs.has, bases))):
             raise Refused(cls, "a frozen class cannot have such a base or subclass")
+        for heir in type.__subclasses__(self.plain):
+            # attrs would give it the inherited fields without their defaults.
+            is_attrs_class = "__attrs_attrs__" in vars(heir)
+            if is_attrs_class and heir.__module__ not in self.compiled:
+                raise Refused(cls, f"its subclass in {heir.__module__} is not compiled")
+        if not flags.get("slots", True):
+            raise Refused(cls, "a native class cannot have slots=False")
         is_initializer = flags.get("init", True) and "__init__" not in own
         added = []
         if is_initializer or "__attrs_init__" in ast.unparse(cls):

@@ -39,7 +39,7 @@ def rewrite(sources: Mapping[str, str]) -> dict[str, str]:
                 before = []
                 if plain in declarations:
                     expansion = attrs_classes.Expansion(
-                        cls, plain, declarations, is_native
+                        cls, plain, declarations, sources, is_native
                     )
                     before = expansion.write_out()
                     bases |= {x.__module__ for x in plain.__mro__ if x in declarations}

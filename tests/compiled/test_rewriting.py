@@ -102,6 +102,8 @@ def test_the_fields_of_a_frozen_class_are_final(builds):
         "@define\nclass A:\n    list: int\n    x: int = field(factory=list)",
         "@define\nclass A(Exception):\n    x: int",
         "@frozen\nclass A:\n    x: int\n@frozen\nclass B(A):\n    y: int",
+        "@define(slots=False)\nclass A:\n    x: int",
+        "@define\nclass A: ...\nB = define(type('B', (A,), {'__module__': 'other'}))",
         "def f():\n    class A: ...",
         "def f(x):\n    return (a for a, _ in x)",
         "def f(x):\n    x[f(x):] = []",
