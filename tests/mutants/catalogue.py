@@ -2665,7 +2665,7 @@ MUTANTS: Final = (
     Mutant(
         "a large deletion abandons a lease that its transaction has claimed",
         "store/leases.py",
-        "            if by_id[lease.id] is lease:\n",
+        "            if by_id.get(lease.id) is lease:\n",
         "            if lease.id in by_id:\n",
         tests="tests/node/leases/test_abandoned_leases.py",
     ),
