@@ -42,6 +42,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--nodes", type=int, default=5)
     parser.add_argument("--keep", action="store_true", help="keep data and logs")
+    parser.add_argument("--other-tree", type=Path, help="for every second start")
     options = parser.parse_args(arguments)
     command = None if INSIDE in os.environ else entry()
     if command is not None:
@@ -57,6 +58,7 @@ def main(arguments: list[str]) -> int:
         network=network,
         small_disks=network is not None,
         clocks=movable_clock(directory),
+        other_tree=options.other_tree and options.other_tree.resolve(),
     )
     run = Run(cluster, options.seed, options.minutes * 60)
     print(f"seed {options.seed}, {options.nodes} nodes, in {directory}", flush=True)

@@ -58,6 +58,7 @@ class Node(Process):
     @ivar lives: how often it was started.
     @ivar command: the prefix of the node's command line.
     @ivar small_disk: whether its data directory is on a disk that can be filled.
+    @ivar tree: the directory of the code that it runs at every second start, if any.
     """
 
     host: str = "127.0.0.1"
@@ -91,6 +92,9 @@ class Node(Process):
 
     def start(self) -> None:
         self.lives += 1
+        environment = {k: v for k, v in os.environ.items() if not k.startswith("KVDB_")}
+        if self.tree is not None and (self.number + self.lives) % 2:
+            environment["PYTHONPATH"] = str(self.tree)
         with (self.directory / f"{self.number}.log").open("ab") as log:
             self.process = subprocess.Popen(
                 [*self.command, TWISTD, "-n", "--pidfile=", "kvdb", *self.options],
@@ -98,7 +102,7 @@ class Node(Process):
                 stdout=log,
                 stderr=log,
                 stdin=subprocess.DEVNULL,
-                env={k: v for k, v in os.environ.items() if not k.startswith("KVDB_")},
+                env=environment,
                 start_new_session=True,  # Ctrl-C is for the run, not for the nodes
             )
 
@@ -115,12 +119,14 @@ class Cluster(LocalCluster):
     @ivar network: None if namespaces are not permitted.
     @ivar small_disks: whether some nodes get a disk that can be filled.
     @ivar clocks: the library that shifts clocks, or None.
+    @ivar other_tree: the directory of another build, which about half of the nodes run.
     @ivar size: the intended number of members.
     """
 
     network: Network | None = None
     small_disks: bool = False
     clocks: Path | None = None
+    other_tree: Path | None = None
     size: int = 0
     _last: int = 0
     _gone: list[Node] = field(factory=list)
@@ -169,6 +175,7 @@ class Cluster(LocalCluster):
             known[number],
             self.directory,
             options,
+            tree=self.other_tree,
             host=host,
             command=self._command(number),
             small_disk=self.small_disks and 2 * small < self.size,

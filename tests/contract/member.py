@@ -89,7 +89,7 @@ class Follower(LocalDatabase):
     @ivar has_elections: whether the term changes during every barrier and write.
     """
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, is_traced: bool) -> None:
         super().__init__(clock)
         self.clock = clock
         self.unapplied: list[Command] = []
@@ -99,8 +99,9 @@ class Follower(LocalDatabase):
         self.trace: set[str] = set()
         self.current_term = 2
         self.has_elections = False
-        traced: Any = TracedStore(self.store, self.trace)
-        self.store = traced
+        if is_traced:
+            traced: Any = TracedStore(self.store, self.trace)
+            self.store = traced
 
     def apply(self, *commands: Command) -> Any:
         """Apply commands immediately, and return the outcome of the last one."""
@@ -166,14 +167,21 @@ class Member:
         password of `user`, so that it can give permits.
     @param rights: of `user`, as in `Path.needs`.  `read:PREFIX*` stands for a part of
         the prefix that has none of the keys in `DATA`.
+    @param is_traced: whether the trace has the store's reads too.  That takes a
+        stand-in for the store, which the compiled build refuses.
     """
 
     def __init__(
-        self, path: Path, transport: str, access: str, rights: Sequence[str] = ()
+        self,
+        path: Path,
+        transport: str,
+        access: str,
+        rights: Sequence[str] = (),
+        is_traced: bool = False,
     ) -> None:
         self.path, self.transport, self.access = path, transport, access
         self.clock = Clock()
-        self.database = Follower(self.clock)
+        self.database = Follower(self.clock, is_traced)
         self.database.gives_permits = access == "permits"
         self.database.apply(*DATA)
         guard = None

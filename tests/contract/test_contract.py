@@ -96,9 +96,9 @@ def start(path, transport, monkeypatch):
     for name, value in path.limits.items():
         monkeypatch.setattr(name, value)
 
-    def start(access, rights=None):
+    def start(access, rights=None, is_traced=False):
         rights = path.needs.split() if rights is None else rights
-        return Member(path, transport, access, rights)
+        return Member(path, transport, access, rights, is_traced)
 
     return start
 
@@ -150,7 +150,7 @@ def test_every_endpoint_for_keys_and_leases_has_a_path():
 @for_paths()
 def test_the_request_takes_its_path(path, transport, start):
     for access in ACCESS:
-        member = start(access)
+        member = start(access, is_traced=True)
         served(member)
         assert member.database.trace == set(path.trace.split()), access
         if not path.is_etcd:

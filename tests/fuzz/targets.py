@@ -56,6 +56,7 @@ from kvdb.peer.handshake import (
     encode_hello,
     encode_refusal,
 )
+from kvdb.peer.peers import Peers
 from kvdb.peer.snapshots import decode_result, encode_result
 from kvdb.queries import renewal_codec
 from kvdb.raft.confchange import as_v2, decode_conf_change, encode_conf_change
@@ -336,7 +337,7 @@ def connection(data: bytes) -> None:
     net = peers.Network()
     net.piece_bytes = given.piece or peers.TRANSPORT_BYTES
     members = (1, 2) if given.flags & 8 else (1,)
-    member = peers.Member(net, 1, members=members).start()
+    member = peers.Member(net, 1, members=members, peers_class=Peers).start()
     waiting: list[Deferred[None]] = []
 
     def take() -> Deferred[None]:

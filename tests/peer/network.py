@@ -28,6 +28,7 @@ from zope.interface import directlyProvides
 from kvdb.peer.addresses import parse_peer_url
 from kvdb.peer.connection import PeerSettings
 from kvdb.peer.handshake import Hello, MemberIdentity, Refusal, admit
+from kvdb.peer.peers import Peers
 from kvdb.peer.report import MemberReport
 from kvdb.peer.snapshots import SnapshotRefused, SnapshotSink
 from kvdb.raft.messages import Entry, Message, MessageType
@@ -324,6 +325,7 @@ class Member:
         instance: int | None = None,
         settings: PeerSettings | None = None,
         members: Sequence[int] = (),
+        peers_class: type[Peers] = ObservedPeers,
     ) -> None:
         self.network = network
         self.node = node
@@ -338,7 +340,7 @@ class Member:
         self.refusals: list[tuple[int, Refusal]] = []
         self.offers: list[Message] = []
         self.sink: Sink | None = Sink()
-        self.peers = ObservedPeers(
+        self.peers = peers_class(
             network.clock, Random(node), self, self._listen, self._dial, settings
         )
         self.know(*members)
