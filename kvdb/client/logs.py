@@ -3,6 +3,7 @@ The client's logger, `kvdb.client`, in Python's `logging`.
 
 Rule: a message may name endpoints and lease ids, but never a key, a value, a lock's
 name or a credential.  Messages therefore do not quote what a member or proxy has sent.
+The one exception is a key whose value a mapping cannot decode: somebody must mend it.
 """
 
 from __future__ import annotations

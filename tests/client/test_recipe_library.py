@@ -147,6 +147,15 @@ def test_the_first_exception_of_a_decoder_is_logged_as_an_error(
     kind, _, traceback = error.exc_info
     assert kind is json.JSONDecodeError
     assert traceback is not None
+    assert error.getMessage().endswith("for the key '/m/a'")
+
+
+def test_a_key_that_cannot_be_decoded_cannot_forge_a_line_of_the_log(
+    cluster, client, caplog
+):
+    put_all(cluster, {b"/m/\xff\n%s": "{"})
+    cluster.run(client.watched_mapping("/m/", decode=json.loads).start())
+    assert r"for the key '/m/\\xff\n%s'" in caplog.text
 
 
 def test_a_slow_or_failing_callback_gets_merged_changes(cluster, client, caplog):

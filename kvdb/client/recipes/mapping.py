@@ -448,7 +448,7 @@ class WatchedMapping(Service, SnapshotReader[T]):
         failed: dict[str, Exception] = {}
         if self._decode is not None and raw:
             decoded, failed = await self._context.call_and_wait(
-                partial(_decode_all, self._decode, raw)
+                partial(_decode_all, self._decode, self._prefix, raw)
             )
         if failed:
             logger.warning(
@@ -529,7 +529,7 @@ def _reverted(
 
 
 def _decode_all(
-    decode: Callable[[bytes], T], raw: dict[str, bytes]
+    decode: Callable[[bytes], T], prefix: bytes, raw: dict[str, bytes]
 ) -> tuple[dict[str, T], dict[str, Exception]]:
     """Return the values that `decode` accepts, and its exceptions for the others."""
     values: dict[str, T] = {}
@@ -539,7 +539,12 @@ def _decode_all(
             values[name] = decode(value)
         except Exception as error:
             if not errors:  # one bug may make every value fail
-                logger.exception("the decoder of a watched mapping has failed")
+                logger.exception(
+                    "the decoder of a watched mapping has failed for the key %r",
+                    (prefix + name.encode(errors="surrogateescape")).decode(
+                        errors="backslashreplace"
+                    ),
+                )
             # The traceback would keep all values of this revision in memory.
             errors[name] = error.with_traceback(None)
     return values, errors
