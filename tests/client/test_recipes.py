@@ -83,6 +83,36 @@ def test_the_asyncio_example(monkeypatch, capsys):
     assert capsys.readouterr().out == "writing a report as pdf\n"
 
 
+@pytest.mark.parametrize("fault", ["stop", "freeze"])
+def test_the_rate_limiter_lets_requests_pass_in_an_outage(
+    cluster, fault, monkeypatch, caplog
+):
+    monkeypatch.setattr("time.monotonic", cluster.reactor.seconds)
+    names = run(python_blocks("recipes.md", "Leader election", "A rate limiter"))
+    for member in cluster.members.values():
+        getattr(member, fault)()
+    for _ in range(30):
+        begun = cluster.reactor.seconds()
+        assert names["is_allowed"]("bob")
+        assert cluster.reactor.seconds() - begun < 0.5
+        cluster.advance(1)
+    assert caplog.text.count("without a rate limit") == 1
+
+
+def test_a_bad_value_keeps_the_last_valid_one(cluster, caplog):
+    names = run(BLOCKING[:2])
+    [recipe] = [block for block in BLOCKING if "def resize" in block]
+    names["client"].put("/pool/size", "20")
+    names["print"] = lambda *_: (
+        names["client"].put("/pool/size", "2O"),
+        cluster.advance(1),
+    )
+    exec(recipe, names)
+    assert names["pool"] == {"size": 20} and "not using the new" in caplog.text
+    with pytest.raises(ValueError):
+        exec(recipe, names)
+
+
 def test_fencing_stops_the_write_of_a_former_holder(cluster, monkeypatch):
     names = run(python_blocks("recipes.md", "Leader election", "A lock with fencing"))
     client = names["client"]
@@ -177,3 +207,5 @@ def test_the_examples_that_begin_in_a_shell(kvdb_member, tmp_path, monkeypatch):
         "allowed",
         "refused",
     ]
+    kvdb_member.pause()
+    assert sh(limiter) == "allowed\n"

@@ -8,6 +8,7 @@ import sys
 from contextlib import suppress
 
 import pytest
+from feature_flags import Shared
 
 from tests.support import ROOT
 from tests.support.processes import PATIENCE, ask, free_ports, until
@@ -115,6 +116,17 @@ def test_the_others_carry_on_when_any_copy_is_killed(copies):
         assert victim.get("/flags") == flags
     for copy in copies:
         assert "Traceback" not in copy.log.read_text()
+
+
+def test_a_typo_does_not_turn_a_flag_off():
+    shared = Shared(client=None)
+    for stored, flags in [
+        ({"a": b"true", "b": b"True\n"}, {"a": True, "b": True}),
+        ({"a": b"ture", "b": b"false", "c": b"1"}, {"a": True, "b": False}),
+        ({"b": b"\xff"}, {"b": False}),
+    ]:
+        shared.update_flags(stored)
+        assert shared.flags == flags
 
 
 def test_the_examples_pass_mypy_strict(tmp_path):
