@@ -33,7 +33,7 @@ from kvdb.deploy.apply.recovery import Recovery
 from kvdb.deploy.apply.refounding import Refounding
 from kvdb.deploy.apply.restore import Backup, Restore
 from kvdb.deploy.apply.rollout import Rollout
-from kvdb.deploy.apply.source import is_git_url, own_source, with_login
+from kvdb.deploy.apply.source import is_git_url, is_installation, own_source, with_login
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.hosts import parse_host
 from kvdb.deploy.install import Action
@@ -127,7 +127,8 @@ class _Options:
 @click.option(
     "--source",
     metavar="PATH_OR_URL",
-    help="Install kvdb from this wheel, checkout or git URL, from now on.",
+    help="Install kvdb from this wheel, checkout or git URL, from now on; the word"
+    " kvdbctl stands for this program's own installation.",
 )
 @click.option(
     "--no-upgrade",
@@ -375,7 +376,8 @@ def _serves(admin: Administrator, host: str) -> bool:
 def _source(admin: Administrator, given: str | None) -> str:
     if given:
         path = Path(os.path.expanduser(given))
-        return given if is_git_url(given) else str(path.absolute())
+        is_path = not (is_git_url(given) or is_installation(given, Path()))
+        return str(path.absolute()) if is_path else given
     return with_login(admin.record.source, admin.path) or own_source()
 
 

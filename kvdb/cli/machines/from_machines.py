@@ -15,7 +15,7 @@ from kvdb.deploy.administrator import ADMIN_USER, PASSWORD_FILE, Administrator
 from kvdb.deploy.apply.adoption import Adoption
 from kvdb.deploy.apply.agent import LINK_DIRECTORY
 from kvdb.deploy.apply.connection import Connection
-from kvdb.deploy.apply.source import own_source
+from kvdb.deploy.apply.source import INSTALLED, own_source
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.instructions import install_commands, kvdbctl_command, short_path
 from kvdb.deploy.machine_users import uses_accounts
@@ -34,7 +34,7 @@ def init_from_machines(hosts: list[str], path: Path, yes: bool) -> int:
         )
         note(f"checking {', '.join(hosts)}")
         try:
-            record = adoption.plan(hosts, own_source())
+            record = adoption.plan(hosts, own_source() or INSTALLED)
         except DeployError as error:
             raise DeployError(f"nothing was changed: {error}") from None
         _show(record, path, adoption.has_expired)

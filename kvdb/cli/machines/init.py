@@ -15,7 +15,7 @@ from kvdb.cli.runtime.next_steps import print_steps
 from kvdb.cli.runtime.offline_command import is_json, json_option, note, offline_command
 from kvdb.cli.runtime.options import FILE_NAME, Count
 from kvdb.deploy.administrator import create_cluster, new_machine
-from kvdb.deploy.apply.source import own_source
+from kvdb.deploy.apply.source import INSTALLED, own_source
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.hosts import address_of, parse_hosts
 from kvdb.deploy.instructions import (
@@ -131,7 +131,7 @@ def init(
         _refuse_settings()
         return init_from_machines([one.host for one in machines], path, yes)
     is_in_s3 = backup_url is not None and backup_directory(backup_url) is None
-    source = own_source() if bin_dir is None else ""
+    source = (own_source() or INSTALLED) if bin_dir is None else ""
     if bin_dir is None:
         bin_dir = running_bin_dir()
         if bin_dir.startswith(HOME_DIRECTORIES):

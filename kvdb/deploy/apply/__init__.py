@@ -18,7 +18,7 @@ Begin with `rollout`.
     nightly     makes the timers of the nightly backup follow the record
     adoption    makes a new directory for a running cluster: `init --from-machines`
     installed   derives the record from the files on the machines
-    source      the wheel, checkout or git URL from which kvdb is installed
+    source      the wheel, checkout, git URL or installation from which kvdb comes
     refounding  what `restore` and `recovery` share: data for a new cluster
     members     asks the members, from their own machines
     tunnel      a TLS connection to a member, through the agent

@@ -29,7 +29,7 @@ class Choices:
     """
     What the operator has asked for, beyond the administrator's directory.
 
-    @ivar source: the wheel, checkout or git URL to install.
+    @ivar source: the wheel, checkout or git URL to install, or `source.INSTALLED`.
     @ivar is_source_named: whether the operator has named it, so it must be readable.
     @ivar no_upgrade: whether each member keeps the release that it has.
     @ivar rebuild: whether to build the release again, with the newest dependencies.

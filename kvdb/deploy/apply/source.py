@@ -1,5 +1,5 @@
 """
-The wheel, checkout or git URL from which `apply` installs kvdb.
+The wheel, checkout, git URL or installation from which `apply` installs kvdb.
 
 Rules:
 
@@ -29,7 +29,13 @@ from urllib.parse import unquote, urlsplit
 
 from attrs import field, frozen
 
-from kvdb.deploy.apply.agent import EXTRA_MODULES, Failure, encoded, run_program
+from kvdb.deploy.apply.agent import (
+    EXTRA_MODULES,
+    Failure,
+    encoded,
+    repacked,
+    run_program,
+)
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.files import read_text, write_file
 
@@ -42,10 +48,16 @@ LOGIN_FILE: Final = "source.key"
 """Holds a git URL with its token, in the administrator's directory.  The `.gitignore`
 that any release has written leaves out the names that end like this."""
 
+INSTALLED: Final = "kvdbctl"
+"""The source that stands for the installation of the running `kvdbctl`."""
+
 _SOURCE_PARTS: Final = ("pyproject.toml", "README.md", "LICENSE", "kvdb", "twisted")
 """What a wheel is built from.  The rest of a checkout may hold data or keys."""
 
 _CHECKOUT: Final = "sources"
+
+_OWN_DIRECTORY: Final = Path(__file__).resolve().parents[3]
+"""Has the running package `kvdb`: a checkout, or Python's `site-packages`."""
 
 # The second form is a password with a slash that should have been escaped.
 _CREDENTIALS: Final = re.compile(
@@ -132,9 +144,8 @@ def _builder(work: Path) -> list[str]:
 
 def own_source() -> str:
     """Return where the running kvdb was installed from; empty if that is unknown."""
-    checkout = Path(__file__).resolve().parents[3]
-    if (checkout / "pyproject.toml").is_file():
-        return str(checkout)
+    if (_OWN_DIRECTORY / "pyproject.toml").is_file():
+        return str(_OWN_DIRECTORY)
     try:
         # Installers record this as PEP 610 specifies.
         text = metadata.distribution("kvdb-raft").read_text("direct_url.json")
@@ -145,6 +156,11 @@ def own_source() -> str:
     if origin.get("vcs_info", {}).get("vcs") == "git":
         return f"git+{url}@{origin['vcs_info']['commit_id']}"
     return unquote(urlsplit(url).path) if url.startswith("file:") else ""
+
+
+def is_installation(source: str, base: Path) -> bool:
+    """Whether `source` is `INSTALLED`, and not a checkout of that name in `base`."""
+    return source == INSTALLED and not (base / source / "pyproject.toml").is_file()
 
 
 def is_git_url(source: str) -> bool:
@@ -200,12 +216,14 @@ def read_source(source: str, base: Path) -> Source:
     Read the files that `source` names.
 
     @param base: the directory at which a relative path starts.
-    @raise DeployError: `source` is not a wheel, a checkout or a git URL of kvdb, or
-        cannot be read.
+    @raise DeployError: `source` is not a wheel, a checkout or a git URL of kvdb, nor
+        `INSTALLED`, or cannot be read.
     """
     if not source:
         raise DeployError("name the wheel, checkout or git URL of kvdb with --source")
     try:
+        if is_installation(source, base):
+            return _pack_installation()
         if is_git_url(source):
             return _fetch(source)
         path = base / os.path.expanduser(source)
@@ -228,6 +246,20 @@ def read_source(source: str, base: Path) -> Source:
         f"the source {shown(source)} is not a wheel of kvdb-raft, a checkout or a URL"
         " like git+https://HOST/PATH@COMMIT: name one with --source"
     )
+
+
+def _pack_installation() -> Source:
+    found = list(_OWN_DIRECTORY.glob("kvdb_raft-*.dist-info"))
+    try:
+        if len(found) != 1:
+            raise Failure(f"{_OWN_DIRECTORY} does not have exactly one installed wheel")
+        name, data = repacked(*found)
+    except Failure as error:
+        raise DeployError(
+            f"the running kvdbctl cannot be the source, because {error}: install it"
+            " again, or name a wheel, a checkout or a git URL with --source"
+        ) from None
+    return Source({name: data}, name)
 
 
 def _read_checkout(path: Path, source: str) -> Source:
