@@ -35,8 +35,8 @@ MISSING_MODULE = '''\
 
 raise ModuleNotFoundError(
     f"{__name__} needs kvdb's server, but only the client (kvdb-raft-client) is"
-    " installed.  Install all of kvdb: run 'pip install .' in a checkout, or give pip"
-    " the repository's git URL without '#subdirectory'"
+    " installed.  Install all of kvdb (kvdb-raft) from where you got the client, such"
+    " as with 'pip install .' in a checkout"
 )
 '''
 
@@ -68,6 +68,7 @@ def main() -> None:
         description="The Python client of kvdb, a key-value store replicated by Raft",
         long_description=(ROOT / "docs/guides/python-client.md").read_text("utf-8"),
         long_description_content_type="text/markdown",
+        project_urls=project.get("urls", {}),
         license_expression=project["license"],
         license_files=["LICENSE"],
         classifiers=project["classifiers"],

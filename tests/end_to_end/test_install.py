@@ -16,7 +16,6 @@ import sys
 import zipfile
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -57,7 +56,7 @@ def home() -> Iterator[Path]:
 
 
 def test_from_the_wheel_to_the_first_response(tmp_path: Path, home: Path) -> None:
-    release = built(partial(SCRIPT["build"], ROOT), tmp_path / "dist")
+    release = built(SCRIPT["build_server"], tmp_path / "dist")
     [wheel] = release.glob("kvdb_raft-*.whl")
     before = children_cpu_seconds()
     programs = environment_in(tmp_path)

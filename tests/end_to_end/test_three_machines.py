@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import re
 import shlex
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -16,7 +15,6 @@ import pytest
 
 from tests.end_to_end.machines import Loopback, Namespaces, has_namespaces
 from tests.end_to_end.writer import Writer
-from tests.support import ROOT
 from tests.support.installation import SCRIPT, built, environment_in, install
 from tests.support.processes import until
 
@@ -26,7 +24,7 @@ ADMIN = "kvdbctl --profile kvdb-cluster/admin"
 @pytest.fixture
 def machines(tmp_path):
     """Machines with the wheel installed.  Other users cannot enter `tmp_path`."""
-    release = built(partial(SCRIPT["build"], ROOT), tmp_path / "dist")
+    release = built(SCRIPT["build_server"], tmp_path / "dist")
     with TemporaryDirectory() as name:
         directory = Path(name)
         directory.chmod(0o755)

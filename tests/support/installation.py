@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import subprocess
 import sys
@@ -20,10 +19,7 @@ def built(build: Callable[[Path], None], target: Path) -> Path:
     given = os.environ.get("RELEASE")
     if given:
         return Path(given).resolve()
-    # Two builds at once would share a temporary directory in the checkout.
-    with Path(__file__).open("rb") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        build(target)
+    build(target)
     return target
 
 
