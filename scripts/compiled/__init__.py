@@ -11,7 +11,7 @@ Builds a wheel of kvdb whose hot modules are compiled by mypyc (`make compiled`)
     traps.py          rewrites or refuses the code that mypyc would run differently
     rewriting.py      applies both to each module, with the helpers in syntax.py
     compiler.py       runs mypyc, without two of its assumptions
-    support.py        goes into the wheel, for the classes that were written out
+    support.py        goes into the wheel, for the code that was rewritten
     __main__.py       runs all steps
 
 Rules:

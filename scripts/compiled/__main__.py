@@ -9,6 +9,7 @@ import subprocess
 import sys
 import sysconfig
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 from scripts.compiled.hierarchy import import_all
@@ -71,6 +72,16 @@ def prepare(copy: Path) -> None:
     (copy / "setup.py").write_text(setup)
 
 
+def import_problem(wheel: Path) -> str:
+    """Return the error with which a module of `wheel` cannot be imported, if any."""
+    code = "from scripts.compiled.hierarchy import import_all; import_all('kvdb')"
+    with TemporaryDirectory() as unpacked:
+        shutil.unpack_archive(wheel, unpacked, "zip")
+        command = [sys.executable, "-c", code]  # which looks in its directory first
+        done = subprocess.run(command, cwd=unpacked, capture_output=True, check=False)
+    return done.stderr.decode()[-3000:] if done.returncode else ""
+
+
 def main() -> None:
     """Build the wheel, and print its path."""
     if len(sys.argv) != 2:
@@ -99,7 +110,11 @@ def main() -> None:
         )
     if status:
         sys.exit(f"{log.read_text()[-3000:]}\nThe build has failed; see {log}.")
-    print(*target.glob("*.whl"))
+    [wheel] = target.glob("*.whl")
+    if problem := import_problem(wheel):
+        wheel.unlink()
+        sys.exit(f"{problem}\nChange that, or take the module out of modules.txt")
+    print(wheel)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
-"""What the classes of the compiled build use in place of attrs' generated code."""
+"""What the rewritten modules of the compiled build need at run time."""
 
 from __future__ import annotations
 
+from functools import wraps
 from reprlib import recursive_repr
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +17,7 @@ else:
         return lambda cls: cls
 
 
-__all__ = ["NOTHING", "attributes", "mypyc_attr", "repr_of"]
+__all__ = ["NOTHING", "attributes", "closed_if_dropped", "mypyc_attr", "repr_of"]
 
 NOTHING: Any = attrs.NOTHING
 """Stands for an argument that was not given."""
@@ -52,3 +53,21 @@ def repr_of(instance: Any) -> str:
     shown = [one.name for one in instance.__attrs_attrs__ if one.repr]
     fields = ", ".join(f"{name}={getattr(instance, name, NOTHING)!r}" for name in shown)
     return f"{type(instance).__qualname__}({fields})"
+
+
+def closed_if_dropped(is_coroutine: bool) -> Any:
+    """
+    Return a decorator that puts a plain generator or coroutine around a compiled one.
+    Only a plain one is closed when it is freed unfinished, which runs its `finally`.
+    """
+
+    def decorate(function: Any) -> Any:
+        def generator(*arguments: Any, **options: Any) -> Any:
+            return (yield from function(*arguments, **options))
+
+        async def coroutine(*arguments: Any, **options: Any) -> Any:
+            return await function(*arguments, **options)
+
+        return wraps(function)(coroutine if is_coroutine else generator)
+
+    return decorate

@@ -58,6 +58,32 @@ class Rewriter(ast.NodeTransformer):
         lazy = expression(f"map(lambda {variable}: {ast.unparse(node.elt)}, {items})")
         return self.generic_visit(lazy)
 
+    def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> Any:
+        """Mypyc runs no `finally` of a generator or coroutine that is dropped."""
+        cleanups = [one for one in ast.walk(node) if _is_cleanup(one)]
+        pauses = ast.Yield | ast.YieldFrom | ast.Await
+        can_pause = any(
+            isinstance(x, pauses) for one in cleanups for x in ast.walk(one)
+        )
+        if can_pause and "contextmanager" not in map(name_of, node.decorator_list):
+            if any(
+                isinstance(x, ast.FunctionDef | ast.AsyncFunctionDef)
+                for x in _inside(node)
+            ):
+                raise Refused(node, "a function with a cleanup cannot have inner ones")
+            is_coroutine = isinstance(node, ast.AsyncFunctionDef)
+            node.decorator_list += [expression(f"_closed_if_dropped({is_coroutine})")]
+        return self.generic_visit(node)
+
+    visit_AsyncFunctionDef = visit_FunctionDef
+
+    def visit_ImportFrom(self, node: ast.ImportFrom | ast.Import) -> ast.AST:
+        if "weakref" in (getattr(node, "module", ""), *(x.name for x in node.names)):
+            raise Refused(node, "a native object cannot have a weak reference")
+        return node
+
+    visit_Import = visit_ImportFrom
+
     def visit_Lambda(self, node: ast.Lambda) -> ast.AST:
         """Mypyc would enforce the types that mypy has guessed for the parameters."""
         self.generic_visit(node)
@@ -110,6 +136,21 @@ class Rewriter(ast.NodeTransformer):
         return super().visit(node)
 
 
+def _is_cleanup(node: ast.AST) -> bool:
+    """Whether this statement runs code when its generator is closed."""
+    if isinstance(node, ast.Try):
+        caught = [
+            ast.unparse(one.type or ast.Name("BaseException")) for one in node.handlers
+        ]
+        is_caught = any("BaseException" in x or "GeneratorExit" in x for x in caught)
+        return is_caught or bool(node.finalbody)
+    return isinstance(node, ast.With | ast.AsyncWith)
+
+
+def _inside(node: ast.AST) -> list[ast.AST]:
+    return list(ast.walk(node))[1:]
+
+
 def _is_pure(node: ast.AST) -> bool:
     """Whether this part of an expression may be evaluated twice."""
     is_length = isinstance(node, ast.Call) and ast.unparse(node.func) == "len"
@@ -125,6 +166,8 @@ def rewrite_class(cls: ast.ClassDef, plain: type, is_native: bool) -> list[ast.s
     """
     cls.body = [new for one in cls.body for new in _assignments(one, plain)]
     if issubclass(plain, enum.Enum | tuple) or getattr(plain, "_is_protocol", False):
+        if cls.decorator_list:
+            raise Refused(cls, "a protocol, enum or tuple cannot have a decorator")
         return [cls]
     decorators, cls.decorator_list = cls.decorator_list, []
     for one in decorators:

@@ -4,6 +4,7 @@ rewritten text runs as plain Python.
 """
 
 import ast
+import re
 import subprocess
 import sys
 import textwrap
@@ -107,6 +108,8 @@ def test_the_fields_of_a_frozen_class_are_final(builds):
         "def f():\n    class A: ...",
         "def f(x):\n    return (a for a, _ in x)",
         "def f(x):\n    x[f(x):] = []",
+        "from weakref import ref",
+        "import typing\n@typing.runtime_checkable\nclass A(typing.Protocol): ...",
     ],
 )
 def test_what_is_not_reproduced_is_refused(builds, text):
@@ -147,6 +150,29 @@ def test_no_trap_is_left(builds):
     assert not any(isinstance(one, ast.GeneratorExp | ast.Slice) for one in nodes)
     assert len({one.name for one in nodes if isinstance(one, ast.ExceptHandler)}) == 2
     assert "float" not in text and "@cached_property" not in text
+
+
+def test_a_generator_with_a_cleanup_gets_a_plain_one_around_it(builds):
+    _, rewritten, text = builds(
+        """
+        def parts(seen):
+            try:
+                yield 1
+            finally:
+                seen.append("closed")
+
+        async def guarded(lock, other):
+            with lock:
+                return await other
+
+        def without_cleanup():
+            yield 1
+        """
+    )
+    seen = []
+    first = next(rewritten.parts(seen))
+    assert (first, seen) == (1, ["closed"])
+    assert re.findall(r"@_closed_if_dropped\((\w+)", text) == ["False", "True"]
 
 
 @pytest.mark.slow
