@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from tests.machines import disasters, paused, programs, steps, years
+from tests.machines import builds, by_name, disasters, paused, programs, steps, years
 
 
 @frozen
@@ -15,6 +15,7 @@ class Scenario:
     @ivar released: the hosts that start with kvdb 0.3.0 in /opt/kvdb.
     @ivar is_watched: whether each step after the first is watched for an empty store.
     @ivar has_bucket: whether the machines have an S3 server.
+    @ivar is_default: whether it runs if no steps are named.
     """
 
     name: str
@@ -22,6 +23,7 @@ class Scenario:
     released: tuple = ()
     is_watched: bool = False
     has_bucket: bool = False
+    is_default: bool = True
 
 
 SCENARIOS = (
@@ -39,6 +41,12 @@ SCENARIOS = (
         released=steps.FOUNDERS,
     ),
     Scenario("paused-cluster", (paused.install_previous, paused.try_release)),
+    Scenario("named-cluster", (by_name.install_by_name, by_name.upgrade_by_name)),
+    Scenario(
+        "compiled-cluster",
+        (builds.install_plain, builds.switch_to_compiled, builds.switch_to_plain),
+        is_default=False,  # make compiled-check runs it
+    ),
     Scenario(
         "old-cluster",
         (

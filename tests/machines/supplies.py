@@ -12,6 +12,7 @@ Downloads and builds what the machines need, and keeps it for later runs.
       checkout/    the source of 0.4.0
       previous/    the wheel of 0.10.0
       current/     the wheel of the working tree, which each run builds again
+      index/       a package index with that wheel, and with the same as a later version
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from itertools import product
 from pathlib import Path
 from tempfile import NamedTemporaryFile, TemporaryDirectory
 
+from kvdb import __version__
 from tests.support import ROOT
 
 RELEASE = "7054c41"
@@ -37,6 +39,8 @@ CHECKOUT = "8219d73"
 
 PREVIOUS, PREVIOUS_VERSION = "bd80304", "0.10.0"
 """The last release whose store format is not the newest."""
+
+NEXT_VERSION = "99.0.0"
 
 SUITE, SUITE_PYTHON = "bookworm", "3.11"
 NEXT_SUITE, NEXT_PYTHON = "trixie", "3.13"
@@ -89,6 +93,9 @@ class Supplies:
         make_once(self.released, self._install_release)
         shutil.rmtree(self.files / "current", ignore_errors=True)
         make_once(self.files / "current", _build_working_tree)
+        shutil.rmtree(self.files / "index", ignore_errors=True)
+        shutil.copytree(self.files / "current", self.files / "index/kvdb-raft")
+        _build_working_tree(self.files / "index/kvdb-raft", NEXT_VERSION)
 
     def _bootstrap(self, root):
         run("debootstrap", "--variant=minbase", f"--include={PACKAGES}", SUITE, root)
@@ -202,7 +209,7 @@ def _build_release(commit, target):
         _build_wheel(tree, target)
 
 
-def _build_working_tree(target):
+def _build_working_tree(target, version=__version__):
     # In place, setuptools would add the modules that an earlier build left in build/.
     with TemporaryDirectory() as tree:
         ignored = shutil.ignore_patterns("__pycache__")
@@ -210,6 +217,10 @@ def _build_working_tree(target):
             shutil.copytree(ROOT / name, Path(tree, name), ignore=ignored)
         for name in _SOURCE_FILES:
             shutil.copy(ROOT / name, tree)
+        module = Path(tree, "kvdb/common/version.py")
+        module.write_text(
+            module.read_text().replace(f'"{__version__}"', f'"{version}"')
+        )
         _build_wheel(tree, target)
 
 
