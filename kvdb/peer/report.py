@@ -220,8 +220,8 @@ def encode_report(report: MemberReport) -> bytes:
             if report.backup is not None:
                 name = report.backup.history
                 parts += [bytes([len(name)]), name.encode("ascii", "replace")]
-            if report.leader_priority or report.chosen_term:
-                parts += [_PRIORITY.pack(report.leader_priority, report.chosen_term)]
+            # Zeros are sent too: a later release's next field must not take this place.
+            parts += [_PRIORITY.pack(report.leader_priority, report.chosen_term)]
     return b"".join(parts)
 
 

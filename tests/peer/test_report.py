@@ -132,9 +132,11 @@ class ReportTests(SynchronousTestCase):
 def test_history_and_priority_follow_the_options(report, limit, cut, options, later):
     history = HistoryReport(limit, cut)
     report = evolve(report, time_ms=1, options=options, history=history)
-    assert decode_report(encode_report(report)) == report
+    without_priority = encode_report(report)[:-12]  # as from an earlier release
+    assert decode_report(without_priority) == report
+    assert decode_report(encode_report(report) + later) == report
     preferred = evolve(report, leader_priority=7, chosen_term=9)
     assert encode_report(preferred) == (
-        encode_report(report) + (7).to_bytes(4, "big") + (9).to_bytes(8, "big")
+        without_priority + (7).to_bytes(4, "big") + (9).to_bytes(8, "big")
     )
     assert decode_report(encode_report(preferred) + later) == preferred
