@@ -1,17 +1,19 @@
 """
-Decides which waiting writes cannot finish in time.
+Load shedding: decides which queued writes would miss their deadlines.
 
-A backlog is a wait that this member has measured while it was committing.  An election
-or an outage is none, since it says nothing about how long the next write will take.
+A *backlog* is a queueing delay that this member has measured while it was committing.
+A wait for an election or during an outage does not count, since it says nothing about
+how long the next write will take.
 
 Rules:
 
-* Without a backlog no write is too late before its time is over.  Clients of etcd do
-  not retry a refusal, so a write waits when in doubt.
-* A refusal proves an overload for writes with as much time or less, and while refusals
-  go on those get only half of their time.  Otherwise each would be served at its last
-  moment, and the least delay on the way to the client would waste all of the work.
-  While requests pile up unread, such writes are refused outright.
+* Without a backlog, no write is shed before its deadline.  Clients of etcd do not retry
+  a refusal, so a write waits when in doubt.
+* Once a write is shed, the member counts as overloaded for all writes whose timeout is
+  as long or shorter.  While shedding goes on, those may queue for only half of their
+  timeout.  Otherwise each would be served at its last moment, and the least delay on
+  the way to the client would waste all of the work.  While further requests wait unread
+  in the sockets' buffers, such writes are refused at once.
 """
 
 from __future__ import annotations
@@ -24,12 +26,12 @@ from attrs import define
 from kvdb.node.writes.write_window import WriteWindow
 
 MAX_SLACK_SECONDS: Final = 0.1
-"""Behind a backlog, a write needs the time of two commits, or of one commit and this
-many seconds, because latencies vary."""
+"""In a backlog, a write is shed unless one commit latency is left before its deadline,
+and as a margin a second one, or this many seconds if that is less."""
 
 ALIKE_FACTOR: Final = 1.25
-"""Writes with up to this many times the time of a refused one count as having as much.
-Calls with the same timeout differ by what they have used of it before they arrive."""
+"""Timeouts of up to this multiple of a shed write's count as equally long, because
+calls with the same timeout have used different parts of it before they arrive."""
 
 OVERLOAD_SECONDS: Final = 2.0
 """An overload is over once no write has been shed for this long."""
@@ -37,7 +39,7 @@ OVERLOAD_SECONDS: Final = 2.0
 
 @define(slots=True, eq=False)
 class Backlog:
-    """Judges the writes of clients that a member's `WriteWindow` holds back."""
+    """Decides whether to shed the writes of clients that the `WriteWindow` delays."""
 
     _window: WriteWindow
     _shed_at: float = -math.inf
@@ -51,7 +53,7 @@ class Backlog:
         """
         Record that a write was shed because too many are waiting.
 
-        @param seconds: the time that the write had in all, if that was too little.
+        @param seconds: the write's timeout, if it was shed because that was too short.
         """
         if not self.is_shedding(now):
             self._refused_seconds = 0.0
@@ -65,7 +67,7 @@ class Backlog:
         return is_alike and self.is_shedding(now)
 
     def longest_wait(self, now: float, seconds: float) -> float:
-        """Return how long a write that has `seconds` in all may wait in a backlog."""
+        """Return how long a write with a timeout of `seconds` may stay queued."""
         if self._is_shedding_for(now, seconds):
             seconds /= 2
         latency = self._window.latency
@@ -73,7 +75,7 @@ class Backlog:
 
     def refuses(self, now: float, seconds: float, waited: float, work: int) -> bool:
         """
-        Whether a new write that has `seconds` in all would wait too long.
+        Whether a new write with a timeout of `seconds` would queue for too long.
 
         @param waited: the backlog, which is how long the first write has waited.
         @param work: the work of all waiting writes.

@@ -1,5 +1,5 @@
 """
-Batching of proposals on the leader.
+Group commit: the batching of proposals on the leader.
 
 A batch costs each member about the same, whether it holds one command or a hundred.  So
 while `MAX_BATCHES` batches are in flight, new proposals are collected until one of them

@@ -1,16 +1,17 @@
 """
-Keeps the writes of clients out of the log while the leader's links cannot carry them.
+Backpressure from the network: keeps the writes of clients out of the log while the
+leader's send buffers are full.  *Room* is the credit of bytes that may be proposed.
 
 When a load begins, the `WriteWindow` admits megabytes, because it cannot yet tell a
-thin link from a slow disk.  On a thin link those would commit no sooner, and every
-renewal would wait until they have crossed.  The leader's queues for its links do tell
+link of low bandwidth from a slow disk.  On such a link those would commit no sooner,
+and every renewal would wait until they have crossed.  The leader's send buffers do tell
 the two apart.
 
 Rules:
 
 * Only a full link that the majority needs holds writes back.  One slow, hung or absent
   follower of three does not, and neither does a learner.
-* Renewals, the leader's own commands and the unlocks that have gone ahead are never
+* Renewals, the leader's own commands and the unlocks that were promoted are never
   held back here.  Forwarded proposals are, but only for a part of their time
   (`kvdb.node.writes.forwarded_proposals`).
 """

@@ -1,10 +1,10 @@
 """
-Keeps followers from outrunning the store of their leader.
+Backpressure on followers that write faster than their leader applies entries.
 
 A follower's window of writes follows its own store.  If the leader's store is slower,
-its queue of committed entries grows for as long as a flood lasts, and every renewal of
-the cluster waits behind that queue.  So such a leader delays forwarded proposals, which
-the followers' windows notice as latency.
+its queue of committed entries grows for as long as an overload lasts, and every renewal
+of the cluster waits behind that queue.  So such a leader delays forwarded proposals,
+which the followers' windows notice as latency.
 """
 
 from __future__ import annotations

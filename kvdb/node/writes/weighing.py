@@ -1,5 +1,6 @@
 """
-Weighs a write by the keys that it will touch, which its request does not show.
+Cost estimation: *weighs* a write by the stored keys that it will touch, which its
+request does not show.
 
 A request of a few bytes can delete 100,000 keys.  If the `WriteWindow` took it for a
 short command, a burst of them would put many seconds of work into the log, and every
