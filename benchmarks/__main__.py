@@ -378,6 +378,10 @@ def main(arguments: list[str] | None = None) -> int:
     valid &= all(outcome.problem is None for outcome in run.results.outcomes)
     valid &= all(timing.failure is None for timing in run.results.timings)
     valid &= all(one.failure is None for one in run.results.floods)
+    if settings.baseline is not None and run.results.skipped:
+        # With a baseline, the run is a check for losses.
+        console.print(f"error: not measured: {', '.join(run.results.skipped)}")
+        return 1
     return 0 if valid and not losses else 1
 
 

@@ -2,7 +2,7 @@
 Apply the recorded history with every installed Python, and compare the digest of each
 resulting state with the recorded one (tests/store/recorded.py).
 
-Pythons are searched on PATH and in pyenv; missing releases are reported and skipped.
+Pythons are searched on PATH and in pyenv; a missing release fails the check.
 Each gets a virtual environment below `.venv/mixed`, with the dependencies of kvdb.
 """
 
@@ -95,13 +95,15 @@ def environment(version: str, program: str) -> Path:
 
 
 def main() -> int:
-    """Print the result of each Python; return 1 if one differs or fails."""
-    found = pythons()
-    for release in WANTED:
-        if not any(version.startswith(f"{release}.") for version in found):
-            print(f"Python {release}: not found, skipped")
-    on_record = DIGEST.read_text(encoding="ascii")
+    """Print the result of each Python; return 1 if one differs, fails or is missing."""
+    wanted = sys.argv[1:] or WANTED
+    found = {v: p for v, p in pythons().items() if v.rpartition(".")[0] in wanted}
     wrong = 0
+    for release in wanted:
+        if not any(version.startswith(f"{release}.") for version in found):
+            print(f"Python {release}: NOT FOUND; install it, or name others with ONLY")
+            wrong += 1
+    on_record = DIGEST.read_text(encoding="ascii")
     for version, program in found.items():
         try:
             python = environment(version, program)
@@ -115,8 +117,6 @@ def main() -> int:
         print(f"Python {version} ({program}): {'the same' if alike else 'DIFFERS'}")
         if not alike:
             print(answer.stdout + answer.stderr[-2000:])
-    if len(found) < 2:
-        print("only one Python found: it was compared with the recorded digest alone")
     return min(wrong, 1)
 
 

@@ -65,6 +65,9 @@ AHEAD: Final = 4
 TAIL_LINES: Final = 60
 """How many lines of the trace of a shrunk case are shown."""
 
+INTERRUPTED: Final = 130
+"""The exit status after Ctrl-C, as a shell would report it."""
+
 console = Console(soft_wrap=True, highlight=False)
 
 
@@ -73,11 +76,17 @@ def main(arguments: list[str] | None = None) -> int:
     options = parse(arguments)
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False, discardBuffer=True)
     simulate = one if options.seeds is None else many
+    failed = []
     for mode in list(MODES) if options.mode == "all" else [options.mode]:
         options.mode = mode
-        if status := simulate(options):
+        status = simulate(options)
+        if status == INTERRUPTED or (status and options.first):
             return status
-    return 0
+        if status:
+            failed.append(mode)
+    if failed and mode != failed[0]:  # or the last lines would be another mode's
+        Console(stderr=True).print(f"[red]failed modes[/]: {', '.join(failed)}")
+    return int(bool(failed))
 
 
 def parse(arguments: list[str] | None) -> argparse.Namespace:
@@ -183,7 +192,7 @@ def many(options: argparse.Namespace) -> int:
                     break
     except KeyboardInterrupt:
         console.print("interrupted")
-        return 130
+        return INTERRUPTED
     summarize(counts)
     console.print(
         f"{options.mode}: {runs} runs, {sum(virtual.values()) / 3600:.2f} virtual hours"

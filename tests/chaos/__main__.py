@@ -7,7 +7,7 @@ Command line of the chaos tests.
 
 It runs in its own namespaces if that is permitted, and so leaves neither network
 interfaces nor mounts behind; otherwise the faults that need them are skipped and
-listed. The exit status is 1 if a check fails.
+listed.  The exit status is 1 if a check fails, or if a kind of fault was skipped.
 """
 
 from __future__ import annotations
@@ -66,8 +66,8 @@ def main(arguments: list[str]) -> int:
     try:
         cluster.prepare(options.nodes)
         run.go()
-        status = 0
-        print("all of it holds")
+        status = int(bool(run.skipped))
+        print("incomplete: faults were skipped" if status else "all of it holds")
     except KeyboardInterrupt:
         print("\ninterrupted: nothing was proven")
         status = 130

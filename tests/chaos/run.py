@@ -91,6 +91,7 @@ class Run:
     watchers: list[Watcher] = field(factory=list)
     chronicle: Chronicle = field(factory=Chronicle)
     timeline: list[str] = field(factory=list)
+    skipped: dict[str, str] = field(factory=dict)
     _shown: float = 0.0
 
     def go(self) -> None:
@@ -103,7 +104,8 @@ class Run:
         cluster.start()
         faults = Faults(cluster, random.Random(f"{self.seed} faults"))
         self.timeline = faults.timeline
-        for kind, why in faults.unable.items():
+        self.skipped = faults.unable
+        for kind, why in self.skipped.items():
             print(f"skipped: {kind}: {why}", flush=True)
         watch = LeaderWatch(cluster)
         revision = cluster.nodes[1].status()["revision"]

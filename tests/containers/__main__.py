@@ -53,8 +53,7 @@ def main(words):
     try:
         engine.check_host()
     except Unavailable as error:
-        print(f"skipped: {error}")
-        return 0
+        sys.exit(f"nothing was checked: {error}")
     DIRECTORY.mkdir(parents=True, exist_ok=True)
     try:
         fcntl.flock(os.open(DIRECTORY, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)

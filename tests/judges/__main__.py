@@ -3,8 +3,7 @@ Run the judges, each against a new cluster.
 
     python -m tests.judges [--only NAME] [--program PROGRAM]
 
-A judge whose program is missing is skipped.  The exit status is 1 if a judge fails, or
-if all were skipped.
+The exit status is 1 if a chosen judge fails, or cannot run for lack of its program.
 """
 
 from __future__ import annotations
@@ -66,7 +65,9 @@ def main(words: list[str]) -> int:
             f"{name:<14}{verdict.passed:>8}{verdict.required:>10}{verdict.excused:>9}"
             f"{verdict.seconds:>9.0f}{'' if verdict.is_good else '  FAILED'}"
         )
-    return 0 if ran and all(verdict.is_good for verdict in ran.values()) else 1
+    for name in verdicts.keys() - ran.keys():
+        print(f"{name:<14}  FAILED: it could not run")
+    return int(not all(one and one.is_good for one in verdicts.values()))
 
 
 if __name__ == "__main__":

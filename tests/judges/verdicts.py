@@ -51,7 +51,7 @@ def judged(judge: Judge, program: str, kept: Path) -> Verdict | None:
     try:
         first = _run(judge, bench)
     except NotInstalled as error:
-        print(f"  skipped: {error}", flush=True)
+        print(f"  cannot run: {error}", flush=True)
         return None
     passed = Counter(first.passed)
     if failed := _unexpected(judge, first):

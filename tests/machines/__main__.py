@@ -3,8 +3,9 @@ Run the steps on Debian machines, and print how many commands each has taken.
 
     python -m tests.machines [STEP...]
 
-Without arguments, all steps run.  The first step of a cluster starts with new disks;
-any other boots the disks that the last run has left, so it can be repeated alone.
+Without arguments, all steps run but those of the compiled build.  The first step of a
+cluster starts with new disks; any other boots the disks that the last run has left, so
+it can be repeated alone.
 """
 
 from __future__ import annotations
@@ -78,7 +79,9 @@ def main(words):
     names = [step.__name__ for one in SCENARIOS for step in one.steps]
     parser = argparse.ArgumentParser(prog="tests.machines", description=__doc__)
     parser.add_argument("steps", nargs="*", metavar="STEP", help=", ".join(names))
-    chosen = parser.parse_args(words).steps or names
+    chosen = parser.parse_args(words).steps or [
+        step.__name__ for one in SCENARIOS if one.is_default for step in one.steps
+    ]
     if unknown := sorted(set(chosen) - set(names)):
         parser.error(f"{unknown[0]} is not one of {', '.join(names)}")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the machines
@@ -89,8 +92,7 @@ def main(words):
         supplies.prepare_root()
         check_boot(DIRECTORY / "trial", supplies)
     except Unavailable as error:
-        print(f"skipped: {error}")
-        return
+        sys.exit(f"nothing was checked: {error}")
     supplies.prepare_software()
     for scenario in SCENARIOS:
         run(scenario, chosen, supplies)
