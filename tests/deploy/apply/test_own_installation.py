@@ -113,6 +113,18 @@ def test_a_plain_apply_does_not_repeat_a_failed_upgrade(site, install):
 
 
 @pytest.mark.slow
+def test_a_failed_upgrade_during_a_pause_leads_to_no_downgrade(site, install):
+    hold(site, HOSTS[0])
+    install("second")
+    apply(site, is_source_named=True)
+    install("cannot start")
+    with pytest.raises(DeployError, match="earlier installation runs again"):
+        apply(site, is_source_named=True)
+    apply(site, no_upgrade=True)
+    assert apply(site) == ["first", "second", "second"]
+
+
+@pytest.mark.slow
 def test_a_directory_without_a_recorded_release_downgrades_nothing(site, install):
     hold(site, HOSTS[0])
     install("second")
@@ -120,4 +132,5 @@ def test_a_directory_without_a_recorded_release_downgrades_nothing(site, install
     hold(site)
     install("third")
     site.admin().change(evolve(site.admin().record, release="", source=INSTALLED))
+    assert apply(site, no_upgrade=True) == ["first", "second", "second"]
     assert apply(site) == ["second"] * 3
