@@ -33,7 +33,7 @@ def wait_until(is_true: Callable[[], object]) -> None:
 
 def test_a_bad_edit_keeps_the_last_valid_settings(kvdb: Member) -> None:
     """A typo changes nothing, and the health endpoint shows it."""
-    kvdb.client().put("/shop/settings/is_open", "true")
+    kvdb.client().put("/shop/settings/is_open", "true\n")
     with TestClient(app) as http:
         kvdb.client().put("/shop/settings/is_open", "ture")
         wait_until(lambda: not http.get("/health").json()["settings_are_valid"])
@@ -51,11 +51,14 @@ def test_invalid_settings_prevent_the_start(kvdb: Member) -> None:
         pass
 
 
-def test_the_limit_refuses_requests_unless_kvdb_hangs(
+def test_the_shared_limit_refuses_requests_unless_kvdb_hangs(
     kvdb: Member, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Without kvdb, requests pass, and the log says so once."""
-    kvdb.client().put("/shop/settings/requests_per_minute", "1")
+    kvdb.client().put("/shop/settings/requests_per_minute", "100000")
+    for minute in range(5):  # other processes have used up the limit
+        key = f"/shop/rate/{int(time.time() // 60) + minute}/testclient"
+        kvdb.client().put(key, "100000")
     with TestClient(app) as http:
         wait_until(lambda: http.get("/").status_code == 429)
         kvdb.pause()
@@ -63,7 +66,17 @@ def test_the_limit_refuses_requests_unless_kvdb_hangs(
             assert http.get(path).status_code == 200
         kvdb.resume()
         wait_until(lambda: http.get("/").status_code == 429)
-    assert caplog.text.count("without a rate limit") == 1
+    assert caplog.text.count("without a shared rate limit") == 1
+
+
+def test_a_burst_is_limited_even_while_kvdb_hangs(kvdb: Member) -> None:
+    """The process counts by itself too.  The burst may fall into two minutes."""
+    kvdb.client().put("/shop/settings/requests_per_minute", "3")
+    with TestClient(app) as http:
+        kvdb.pause()
+        statuses = [http.get("/").status_code for _ in range(20)]
+        assert 3 <= statuses.count(200) <= 6
+        kvdb.resume()
 
 
 def test_no_period_runs_twice(kvdb: Member) -> None:

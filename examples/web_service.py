@@ -11,6 +11,7 @@ import asyncio
 import logging
 import os
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Annotated
@@ -26,6 +27,7 @@ REPORT_SECONDS = int(os.environ.get("REPORT_SECONDS", "10"))
 
 LIMIT_TIMEOUT = 0.25  # the most seconds for which a request waits for kvdb
 LIMIT_PAUSE = 1  # seconds after a failure in which no request asks kvdb
+MAX_CALLERS = 100_000  # whose requests a process counts by itself in a minute
 LOG_PAUSE = 60  # the least seconds between two logged failures of the rate limit
 CLAIM_MARGIN = 3600  # seconds for which a claim outlives its period
 STALE_SECONDS = 60  # after which the settings no longer count as current
@@ -51,7 +53,8 @@ def parse(values: Mapping[str, bytes]) -> Settings:
     # These are not refused, because a newer version of the service may know them.
     if unknown := values.keys() - Settings.model_fields.keys():
         log.warning("ignoring the unknown settings %s", sorted(unknown))
-    return Settings.model_validate(dict(values))
+    # A value from a file or from `echo` ends with a newline.
+    return Settings.model_validate({name: values[name].strip() for name in values})
 
 
 class LiveSettings:
@@ -79,18 +82,25 @@ class LiveSettings:
 
 
 class RateLimit:
-    """Counts requests in the whole fleet, and lets them pass while it cannot count."""
+    """Counts requests in the whole fleet, or in this process alone while kvdb fails."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._ask_at = self._log_at = time.monotonic()
+        self._minute, self._own = 0, Counter[str]()
 
     async def allows(self, caller: str, per_minute: int) -> bool:
         """Count a request of `caller`, and return whether it is within the limit."""
+        # A name that is too long for a key must not suspend the limit for everybody.
+        caller, minute = caller[:200], int(time.time() // 60)
+        if minute != self._minute or len(self._own) >= MAX_CALLERS:
+            self._minute, self._own = minute, Counter()
+        self._own[caller] += 1
+        if self._own[caller] > per_minute:
+            return False  # so a burst neither reaches kvdb, nor passes if it times out
         if time.monotonic() < self._ask_at:
             return True
-        # A name that is too long for a key must not suspend the limit for everybody.
-        key = f"{PREFIX}rate/{int(time.time() // 60)}/{caller[:200]}"
+        key = f"{PREFIX}rate/{minute}/{caller}"
         try:
             async with asyncio.timeout(LIMIT_TIMEOUT):
                 count = await self._client.counter(key, ordered=False).add(ttl=120)
@@ -100,7 +110,7 @@ class RateLimit:
             self._ask_at = now + LIMIT_PAUSE
             if now >= self._log_at:
                 self._log_at = now + LOG_PAUSE
-                log.error("letting requests pass without a rate limit: %r", error)
+                log.error("going on without a shared rate limit: %r", error)
             return True
         return count <= per_minute
 

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
 from contextlib import ExitStack, contextmanager, suppress
 
@@ -145,7 +146,7 @@ def test_the_service_outlasts_outages_and_a_typo(cluster, root, tmp_path):
 
             hung = next(one for one in cluster.nodes.values() if one is not killed)
             hung.signal(signal.SIGSTOP)
-            wait_for_log("without a rate limit")
+            wait_for_log("without a shared rate limit")
             wait_for_log("could not claim")
             before = seen.total()
             until(lambda: seen.total() > before + 100, "requests are served")
@@ -160,9 +161,11 @@ def test_the_service_outlasts_outages_and_a_typo(cluster, root, tmp_path):
             wait_for_reports()
         assert set(seen) == {(200, 200, b'{"greeting":"welcome","is_open":true}')}
 
-        root.put("/shop/settings/is_open", "true")
-        root.put("/shop/settings/requests_per_minute", "1")
-        until(lambda: all(one.get("/").status == 429 for one in services), "it limits")
+        def is_limited(service):
+            root.put(f"/shop/rate/{int(time.time() // 60)}/127.0.0.1", str(10**9))
+            return service.get("/").status == 429
+
+        until(lambda: all(map(is_limited, services)), "the shared limit holds again")
         for one in services:
             one.process.terminate()
             one.process.wait(PATIENCE)
@@ -178,4 +181,4 @@ def test_the_examples_own_tests_pass_in_a_users_project(tmp_path):
     done = subprocess.run(
         command, cwd=tmp_path, capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0 and "4 passed" in done.stdout, done.stdout
+    assert done.returncode == 0 and "5 passed" in done.stdout, done.stdout
