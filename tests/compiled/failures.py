@@ -1,7 +1,12 @@
-"""A pytest plugin that writes the failed tests to the JSON file `--failures`."""
+"""
+A pytest plugin that writes the failed tests to the JSON file `--failures`.  A skip that
+CI would not allow counts as a failure.
+"""
 
 import json
 from pathlib import Path
+
+from tests.skips import ALLOWED, Skip
 
 failures = {}
 
@@ -11,15 +16,18 @@ def pytest_addoption(parser):
 
 
 def pytest_runtest_logreport(report):
-    if report.failed:
+    is_skipped = report.skipped and not hasattr(report, "wasxfail")
+    skip = Skip(report.nodeid, report.longreprtext)
+    if report.failed or (is_skipped and not any(one.covers(skip) for one in ALLOWED)):
         failure = failures.setdefault(report.nodeid, {"text": "", "ignored": []})
         failure["text"] += report.longreprtext
-        failure["ignored"] += dict(report.user_properties).get("ignored", [])
+        failure["ignored"] += dict(getattr(report, "user_properties", ())).get(
+            "ignored", []
+        )
 
 
 def pytest_collectreport(report):
-    if report.failed:
-        failures[report.nodeid] = {"text": report.longreprtext, "ignored": []}
+    pytest_runtest_logreport(report)
 
 
 def pytest_sessionfinish(session):

@@ -20,6 +20,8 @@ REFUSALS = {
     "a wrong type": re.compile(r"object expected; got (tests|unittest\.mock)\."),
 }
 
+CRASH = re.compile("worker '.*' crashed|Segmentation fault|Fatal Python error")
+
 SEEN_IN_PART = "a patch that only the test and the plain modules see"
 FILES = "the build's own files"
 EXCLUDED = {
@@ -59,8 +61,12 @@ def cause_of(test, failure):
 
 def explain(failed, directory):
     """Print the faults among the tests that have `failed`, and return their number."""
-    causes = {test: cause_of(test, failure) for test, failure in failed.items()}
-    if unknown := [test for test, cause in causes.items() if cause is None]:
+    # Nothing excuses a whole file, or a crash of Python.
+    single = {
+        t: f for t, f in failed.items() if "::" in t and not CRASH.search(f["text"])
+    }
+    causes = dict.fromkeys(failed) | {t: cause_of(t, f) for t, f in single.items()}
+    if unknown := [test for test in single if causes[test] is None]:
         (directory / "unknown").write_text("\n".join(unknown))
         print("Repeating the failures in plain Python, with their patches ignored.")
         plugin = "-p", "tests.compiled.ignored_patches"
@@ -68,8 +74,9 @@ def explain(failed, directory):
         for test in again.keys() & unknown:
             causes[test] = "a patch" if again[test]["ignored"] else None
     for test, cause in causes.items():
+        print(f"excluded for {cause}: {test}" if cause else f"FAULT {test}")
         if cause is None:
-            print(f"FAULT {test}\n{failed[test]['text']}")
+            print(failed[test]["text"])
     counts = Counter(causes.values())
     faults = counts.pop(None, 0)
     print(f"{faults} faults; tests that are excluded, by their cause: {dict(counts)}")
