@@ -9,11 +9,11 @@ Rules:
 
 * Without a backlog, no write is shed before its deadline.  Clients of etcd do not retry
   a refusal, so a write waits when in doubt.
-* Once a write is shed, the member counts as overloaded for all writes whose timeout is
-  as long or shorter.  While shedding goes on, those may queue for only half of their
-  timeout.  Otherwise each would be served at its last moment, and the least delay on
-  the way to the client would waste all of the work.  While further requests wait unread
-  in the sockets' buffers, such writes are refused at once.
+* Once a write is shed because it would be late, the member counts as overloaded for all
+  writes whose timeout is as long or shorter.  While shedding goes on, those may queue
+  for only half of their timeout.  Otherwise each would be served at its last moment,
+  and the least delay on the way to the client would waste all of the work.  While
+  further requests wait unread in the sockets' buffers, such writes are refused at once.
 """
 
 from __future__ import annotations
