@@ -110,7 +110,7 @@ def test_a_burst_outlasts_its_leader(leads_with_earlier, cluster, tmp_path_facto
     leader = start(cluster, leading, following)
     until(lambda: leader.status()["backup"]["revision"], "there is a full backup")
     urls = [node.url for node in cluster.nodes.values()]
-    has_begun, earliest, ended = threading.Event(), {}, []
+    has_begun, earliest, written, ended = threading.Event(), {}, {}, []
     due = time.monotonic() + 3 + KEYS / 400
 
     def put(number):
@@ -118,7 +118,7 @@ def test_a_burst_outlasts_its_leader(leads_with_earlier, cluster, tmp_path_facto
         sent, key = time.monotonic(), b"/brief/%d" % number
         ttl = max(1, math.ceil(due - sent)) + 2 * (number % 2)
         earliest[key] = sent + ttl
-        client.put(key, b"v", ttl=ttl)
+        written[key] = client.put(key, b"v", ttl=ttl)
 
     def watch(since):
         with client.watch("/brief/", since=since) as events:
@@ -155,4 +155,6 @@ def test_a_burst_outlasts_its_leader(leads_with_earlier, cluster, tmp_path_facto
             temporary_store(source, revision) as (store, _),
         ):
             left = {key for key, _ in store.range(with_prefix(b"/brief/"), KEYS)}
-        assert left == {event.key for event, _ in ended[count:]}
+        # On a busy machine, the first keys expire before the last are written.
+        later = {event.key for event, _ in ended[count:]}
+        assert left == {key for key in later if written[key] < revision}
