@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import wraps
+from functools import cached_property, wraps
 from reprlib import recursive_repr
 from typing import TYPE_CHECKING, Any
 
@@ -17,7 +17,14 @@ else:
         return lambda cls: cls
 
 
-__all__ = ["NOTHING", "attributes", "closed_if_dropped", "mypyc_attr", "repr_of"]
+__all__ = [
+    "NOTHING",
+    "attributes",
+    "cache",
+    "closed_if_dropped",
+    "mypyc_attr",
+    "repr_of",
+]
 
 NOTHING: Any = attrs.NOTHING
 """Stands for an argument that was not given."""
@@ -71,3 +78,11 @@ def closed_if_dropped(is_coroutine: bool) -> Any:
         return wraps(function)(coroutine if is_coroutine else generator)
 
     return decorate
+
+
+def cache(cls: type, name: str) -> None:
+    """Make `name` a `cached_property` again: mypyc makes it a read-only `property`."""
+    if isinstance(found := vars(cls)[name], property):
+        cached: Any = cached_property(found.__get__)
+        cached.__set_name__(cls, name)
+        setattr(cls, name, cached)

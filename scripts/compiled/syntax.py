@@ -12,7 +12,7 @@ from operator import getitem as _getitem
 from typing import Any as _Any, ClassVar as _ClassVar, Final as _Final, cast as _cast
 from {SUPPORT} import (
     NOTHING as _NOTHING, attributes as _attributes, mypyc_attr as _mypyc_attr,
-    closed_if_dropped as _closed_if_dropped, repr_of as _repr_of,
+    cache as _cache, closed_if_dropped as _closed_if_dropped, repr_of as _repr_of,
 )
 """
 """The imports of the names that rewritten code uses."""

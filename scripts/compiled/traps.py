@@ -173,15 +173,20 @@ def rewrite_class(cls: ast.ClassDef, plain: type, is_native: bool) -> list[ast.s
     for one in decorators:
         if name_of(one) != "implementer":
             raise Refused(one, "this decorator of a class is not supported")
-    if is_native:
-        cls.body = [one for one in cls.body if not _is_slots(one)] or [ast.Pass()]
-        for method in methods_of(cls).values():
-            if "cached_property" in map(name_of, method.decorator_list):
-                _write_out_cache(cls, method)
-    else:
-        cls.decorator_list = [expression("_mypyc_attr(native_class=False)")]
     # A decorated class would not be native.  zope's decorator changes it in place.
     calls = [f"{ast.unparse(one)}({cls.name})" for one in reversed(decorators)]
+    cached = [
+        method
+        for method in methods_of(cls).values()
+        if "cached_property" in map(name_of, method.decorator_list)
+    ]
+    if is_native:
+        cls.body = [one for one in cls.body if not _is_slots(one)] or [ast.Pass()]
+        for method in cached:
+            _write_out_cache(cls, method)
+    else:
+        cls.decorator_list = [expression("_mypyc_attr(native_class=False)")]
+        calls += [f"_cache({cls.name}, {method.name!r})" for method in cached]
     return [cls, *statements("\n".join(calls))]
 
 
@@ -215,5 +220,8 @@ def _write_out_cache(cls: ast.ClassDef, method: ast.FunctionDef) -> None:
         f"    if not self._has_{name}:\n"
         f"        self._cached_{name} = self._compute_{name}()\n"
         f"        self._has_{name} = True\n"
-        f"    return self._cached_{name}"
+        f"    return self._cached_{name}\n"
+        f"@{name}.setter\n"
+        f"def {name}(self, value: {returns}) -> None:\n"
+        f"    self._cached_{name}, self._has_{name} = value, True"
     )

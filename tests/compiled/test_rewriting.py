@@ -145,11 +145,32 @@ def test_no_trap_is_left(builds):
     assert rewritten.rest(b"abc", lambda: 1) == b"bc"
     assert isinstance(rewritten.rest(b"", {}.popitem), KeyError)
     assert connection.name is connection.name
+    connection.name = None
+    assert connection.name is None
     assert (connection.a, connection.b) == (0, 0)
     nodes = list(ast.walk(ast.parse(text)))
     assert not any(isinstance(one, ast.GeneratorExp | ast.Slice) for one in nodes)
     assert len({one.name for one in nodes if isinstance(one, ast.ExceptHandler)}) == 2
     assert "float" not in text and "@cached_property" not in text
+
+
+def test_a_class_that_is_not_native_keeps_its_cached_property(builds):
+    text = builds(
+        """
+        class Refusal(Exception):
+            @cached_property
+            def name(self) -> object: ...
+        """
+    )[2]
+    assert "_cache(Refusal, 'name')" in text
+
+    class AsCompiled:
+        name = property(lambda self: object())
+
+    support.cache(AsCompiled, "name")
+    read, assigned = AsCompiled(), AsCompiled()
+    assigned.name = None
+    assert read.name is read.name and assigned.name is None
 
 
 def test_a_generator_with_a_cleanup_gets_a_plain_one_around_it(builds):
