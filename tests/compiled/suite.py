@@ -25,6 +25,11 @@ CRASH = re.compile("worker '.*' crashed|Segmentation fault|Fatal Python error")
 SEEN_IN_PART = "a patch that only the test and the plain modules see"
 FILES = "the build's own files"
 EXCLUDED = {
+    "test_a_container_is_found_wherever_a_member_keeps_it": "a search of `__dict__`",
+    "test_every_listed_module_can_be_rewritten": FILES,
+    "test_help_version_and_invalid_options": "the build's name in its version",
+    "test_nothing_grows_while_the_live_data_stays_the_same": "a search of `__dict__`",
+    "test_the_client_alone": FILES,
     "test_a_failed_read_after_a_large_revision_loses_no_change": SEEN_IN_PART,
     "test_a_record_of_unknown_type_is_refused": "a wrong type",
     "test_a_watch_that_catches_up": "a count of Python's calls",
@@ -69,7 +74,8 @@ def explain(failed, directory):
     if unknown := [test for test in single if causes[test] is None]:
         (directory / "unknown").write_text("\n".join(unknown))
         print("Repeating the failures in plain Python, with their patches ignored.")
-        plugin = "-p", "tests.compiled.ignored_patches"
+        # To explain an assertion, pytest would print a whole cluster, in gigabytes.
+        plugin = "-p", "tests.compiled.ignored_patches", "--assert=plain"
         again = failures(ROOT, directory, *plugin, f"@{directory}/unknown")
         for test in again.keys() & unknown:
             causes[test] = "a patch" if again[test]["ignored"] else None
@@ -85,5 +91,5 @@ def explain(failed, directory):
 
 def passes(tree, directory):
     """Whether every test passes in `tree`, or is excluded for a verified cause."""
-    everything = "-m", "slow or not slow", "tests", "tests/compiled/real_limits.py"
+    everything = "-m", "slow or not slow", "tests"
     return not explain(failures(tree, directory, *everything), directory)

@@ -103,3 +103,18 @@ def test_the_limit_on_all_operations_holds_without_nesting():
     status = status_of(server, site, "etcdserverpb.KV/Txn", request)
     assert status == Code.INVALID_ARGUMENT
     assert site.limit_hits.counts == {Limit.TRANSACTION_OPERATIONS: 1}
+
+
+@pytest.mark.slow
+def test_the_real_limit_on_the_reads_of_a_large_transaction():
+    server = Server(RestSettings(max_txn_ops=2 * txn_plan.SMALL_OPERATIONS))
+    site, method = server.site(), "etcdserverpb.KV/Txn"
+    puts = [
+        {"request_put": {"key": b"%d" % n}} for n in range(txn_plan.SMALL_OPERATIONS)
+    ]
+    for more, status in (0, Code.OK), (1, Code.INVALID_ARGUMENT):
+        ranges = [{"request_range": {"key": b"k"}}] * (
+            txn_plan.MAX_READS_IN_LARGE + more
+        )
+        request = TxnRequest(success=puts + ranges)
+        assert status_of(server, site, method, request) == status

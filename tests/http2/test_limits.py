@@ -565,3 +565,22 @@ def test_one_connection_cannot_exhaust_the_memory_for_all_with_streams() -> None
 
 def test_a_client_can_open_a_stream_for_each_watch_and_never_has_to_wait() -> None:
     assert MAX_WATCHES < MAX_SERVED_STREAMS < MAX_STREAMS
+
+
+def open_streams(server, total):
+    caller = attack(server)
+    acknowledge(caller)
+    for number in numbers(total):
+        caller.send(caller.request(number))
+    return caller
+
+
+@pytest.mark.slow
+def test_the_real_limits_on_streams():
+    server = Server()
+    use(server, StreamingEcho)
+    callers = [open_streams(server, connection.MAX_SERVED_STREAMS + 1)]
+    assert len(handlers(server)) == connection.MAX_SERVED_STREAMS
+    callers += [open_streams(server, connection.MAX_SERVED_STREAMS) for _ in range(2)]
+    assert server.http2.counted_streams == connection.MAX_COUNTED_STREAMS
+    assert not any(one.closed for one in callers)

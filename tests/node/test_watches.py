@@ -577,3 +577,13 @@ def test_an_ended_watch_is_freed_without_the_garbage_collector(is_cancelled):
     listener = weakref.ref(heard)
     del heard
     assert listener() is None
+
+
+@pytest.mark.slow
+def test_the_real_limit_on_the_events_of_a_turn():
+    world = World()
+    listeners = [world.listen() for _ in range(100)]
+    world.put(*[b"/a"] * 100)
+    assert sum(len(one.changes) for one in listeners) == module.MAX_TOLD_PER_TURN
+    world.turns()
+    assert all(one.revisions == list(range(2, 102)) for one in listeners)

@@ -21,6 +21,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from attrs import evolve
+
 from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.apply import agent
 from kvdb.deploy.apply.connection import Connection, agent_program
@@ -311,3 +313,17 @@ class Site:
         rollout = self.rollout(release, **choices)
         rollout.plan()
         return rollout.execute(allow_outage)
+
+
+def hold(site, *hosts):
+    admin = site.admin()
+    machines = [evolve(m, keep_release=m.host in hosts) for m in admin.record.machines]
+    admin.change(evolve(admin.record, machines=machines))
+
+
+def set_options(site, **options):
+    site.admin().change(evolve(site.admin().record, options=options))
+
+
+def releases(site):
+    return [release for release, _ in site.running()]

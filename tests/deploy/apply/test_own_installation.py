@@ -11,7 +11,7 @@ from kvdb.cli.machines.apply import _source
 from kvdb.deploy.apply import source
 from kvdb.deploy.apply.source import INSTALLED, read_source
 from kvdb.deploy.errors import DeployError
-from tests.deploy.apply.test_keep_release import hold, releases, set_options
+from tests.deploy.apply.site import hold, releases, set_options
 from tests.deploy.conftest import HOSTS
 
 INFO = "kvdb_raft-2.0.dist-info"

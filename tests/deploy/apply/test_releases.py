@@ -9,13 +9,10 @@ from attrs import evolve
 from kvdb.deploy.apply.releases import MAX_KEPT_WHEELS
 from kvdb.deploy.apply.source import read_source, with_login
 from kvdb.deploy.errors import DeployError
+from tests.deploy.apply.site import releases
 from tests.deploy.conftest import HOSTS
 
 pytestmark = pytest.mark.slow
-
-
-def releases(site):
-    return [release for release, _ in site.running()]
 
 
 def test_a_renewal_after_a_failed_upgrade_upgrades_nothing(site):

@@ -358,3 +358,14 @@ def test_requested_progress_waits_for_changes_of_a_snapshot(client: Client) -> N
     client.database.watches.ticked(True, 3.0)
     client.clock.advance(PROGRESS_POLL_SECONDS)
     assert client.events() == [(0, 2, [(b"a", b"1")]), (-1, 2, [])]
+
+
+@pytest.mark.slow
+def test_the_real_limit_on_queued_requests():
+    client = Client()
+    client.database.hold = True
+    client.create(b"a")
+    for _ in range(watches.MAX_QUEUED_REQUESTS - 1):
+        client.cancel(0)
+    with pytest.raises(EtcdError, match="too many requests"):
+        client.cancel(0)

@@ -263,3 +263,11 @@ def test_a_nested_transaction_that_only_reads_does_not_hide_a_change():
     call_unary(txn, request, CALLER)
     assert database.store.applied_index == applied + 1
     assert database.store.get(b"k") is not None
+
+
+@pytest.mark.slow
+def test_the_real_limit_on_a_response():
+    world, most = World(), txn_response.MAX_RESPONSE_BYTES >> 20
+    world.txn(put(b"a", bytes(1 << 20)))
+    assert len(world.txn(*[get(b"a")] * most)["responses"]) == most
+    assert "would exceed" in world.txn(*[get(b"a")] * (most + 1))

@@ -222,3 +222,17 @@ def test_a_malformed_permit_is_neither_applied_nor_accepted_by_the_leader():
         assert not is_acceptable(made)
         with pytest.raises(UnknownCommand):
             store.apply([made])
+
+
+@pytest.mark.slow
+def test_the_real_limit_on_skipped_records(tmp_path):
+    store = new_store(RocksEngines(real_filesystem(), str(tmp_path)))
+    for group in range(dry_run.MAX_SKIPPED_RECORDS // 500 + 1):
+        do(
+            store,
+            *(Put(b"/b/%d/%d" % (group, n), b"", lease=LEASE) for n in range(500)),
+        )
+    do(store, Transaction(success=[DeleteKeys(KeyRange(b"/b", None))]))
+    narrow = permit_of(store, LEASE, [GRANT.keys])
+    assert store.honors(narrow) and not store.honors_quickly(narrow)
+    store.close()
