@@ -2828,8 +2828,8 @@ MUTANTS: Final = (
     Mutant(
         "the events of one revision are separated",
         "store/history.py",
-        "        if event.joins:\n",
-        "        if event.joins and len(groups[-1]) < 2:\n",
+        "        if not event.joins:\n",
+        "        if not event.joins or len(groups[-1]) >= 2:\n",
         seed=4,
     ),
     Mutant(

@@ -140,8 +140,8 @@ def listen(readable: int, word: bytes, seconds: float) -> bytes:
 
 def apply_to(store: Store, last: int) -> None:
     """Apply all entries up to `last`."""
-    first = store.applied_index + 1
-    store.apply([made_entry(index) for index in range(first, last + 1)])
+    while (first := store.applied_index + 1) <= last:  # one call applies only so many
+        store.apply([made_entry(index) for index in range(first, last + 1)])
 
 
 def fork(work: Callable[[Callable[[str], None]], None]) -> tuple[int, int]:
