@@ -1,6 +1,6 @@
 """
-Tests of `web_service.py` with kvdb's pytest fixtures, as a model for your own.  Install
-`pytest`, `fastapi` and `httpx2`, and run `pytest examples`.
+Tests of `web_service.py` with kvdb's pytest fixtures, as a model for your own.  Copy
+both files into your project, install `pytest`, `fastapi` and `httpx2`, and run pytest.
 """
 
 import asyncio
