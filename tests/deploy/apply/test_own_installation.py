@@ -6,11 +6,14 @@ import shutil
 
 import pytest
 from attrs import evolve
+from click.testing import CliRunner
 
 from kvdb.cli.machines.apply import _source
+from kvdb.cli.machines.init import init
 from kvdb.deploy.apply import source
 from kvdb.deploy.apply.source import INSTALLED, read_source
 from kvdb.deploy.errors import DeployError
+from kvdb.deploy.record import read_record
 from tests.deploy.apply.site import hold, releases, set_options
 from tests.deploy.conftest import HOSTS
 
@@ -134,3 +137,16 @@ def test_a_directory_without_a_recorded_release_downgrades_nothing(site, install
     site.admin().change(evolve(site.admin().record, release="", source=INSTALLED))
     assert apply(site, no_upgrade=True) == ["first", "second", "second"]
     assert apply(site) == ["second"] * 3
+
+
+@pytest.mark.parametrize(
+    ("options", "recorded"), [([], INSTALLED), (["--bin-dir=/opt/b"], "")]
+)
+def test_init_without_a_source_records_kvdbctl(
+    options, recorded, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("kvdb.cli.machines.init.own_source", lambda: "")
+    monkeypatch.chdir(tmp_path)
+    result = CliRunner().invoke(init, ["db1", *options])
+    assert read_record(tmp_path / "kvdb-cluster/admin/cluster.toml").source == recorded
+    assert ("scp " in result.output) == (not recorded), result.output
