@@ -57,7 +57,7 @@ _SOURCE_PARTS: Final = ("pyproject.toml", "README.md", "LICENSE", "kvdb", "twist
 _CHECKOUT: Final = "sources"
 
 _OWN_DIRECTORY: Final = Path(__file__).resolve().parents[3]
-"""Has the running package `kvdb`: a checkout, or Python's `site-packages`."""
+"""The directory of the running package `kvdb`: a checkout, or a `site-packages`."""
 
 # The second form is a password with a slash that should have been escaped.
 _CREDENTIALS: Final = re.compile(
