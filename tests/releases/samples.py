@@ -14,10 +14,12 @@ Later samples have more:
     rejoin/         from 0.6.0 on: a cluster with `--rejoin`; see `make_rejoin`
     conflict/       from 0.7.0 on: members that must not start; see `make_conflict`
     recipes/        from 0.9.0 on: a member with keyed jobs and a lock's reader
+    by-name/        from 0.12.0 on: what `init` writes if kvdbctl came from an index
 
 From 0.5.0 on, `kvdb-cluster/` also has what `apply` and an interrupted recovery leave,
 from 0.6.0 on the token of its source and the list of lost members, from 0.7.0 on the
-setting `nightly-backup`, and from 0.11.0 on a machine with `keep-release`.
+setting `nightly-backup`, and from 0.11.0 on a machine with `keep-release`.  From 0.12.0
+on, the log in `data/` has an entry that ends several leases.
 
 Rule: a sample is never made again.  What a release can store in addition gets a write
 and a read here, before its sample is made.
@@ -50,6 +52,7 @@ SAMPLES = Path(__file__).with_name("samples")
 WITH_ADMINISTRATOR = released_since("7054c41")
 WITH_ENCRYPTION = released_since("4ad2a2c")
 WITH_RECIPES = released_since("ab279a3")[1:]
+AFTER_0_11 = released_since("5251bde")[1:]
 HOSTS = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
 LEARNER = 9
 REPLICAS = [7, 8]
@@ -59,6 +62,8 @@ LARGE_REVISION_KEYS = 2048
 """Enough for the events of their deletion to be stored in parts."""
 KEPT_ABANDONED_LEASES = 2
 PERMITTED_LEASE = 8
+EXPIRING_KEYS = [f"/expiring/{number:02}" for number in range(20)]
+"""Enough for some of them to expire within one tick, and so to share a log entry."""
 KEPT_COPIES = ["data.000000000000002a.rejoin-1", "data.old-20270104-1"]
 SOURCE = "git+http://ann:made-up@127.0.0.1:1/kvdb.git"
 LOST_MEMBER = ("000000000000001f", "000000000000002a", "https://127.0.0.6:12380")
@@ -103,6 +108,15 @@ with open_administrator(Path("kvdb-cluster/admin"), datetime.now(UTC)) as admin:
     admin.change(evolve(admin.record, source=keep_login({SOURCE!r}, admin.path)))
     record_abandoned(admin, [AbandonedMember(*{LOST_MEMBER!r})])
     shutil.copy(admin.path / "lost-members.txt", "data/log")
+"""
+
+# After an installation from an index, kvdbctl does not know where it came from.
+INIT_BY_NAME = """
+from kvdb.cli.entry import main
+from kvdb.cli.machines import init
+
+init.own_source = lambda: ""
+main()
 """
 
 # A real member moves its data too fast to be killed in the middle.
@@ -215,6 +229,8 @@ def writes(protocol, part):
     else:
         if protocol >= 11:
             yield from writes_of_format_8()
+            yield from ((f"PUT {key}?ttl=1", "v") for key in EXPIRING_KEYS)
+            yield from ((f"GET {key}",) for key in EXPIRING_KEYS)
         yield "POST /v3/maintenance/alarm", {"action": "ACTIVATE", "alarm": "NOSPACE"}
 
 
@@ -622,6 +638,10 @@ def make(commit, directory):
     if commit in WITH_ADMINISTRATOR:
         names.append("kvdb-cluster")
         make_administrator(commit, code, directory)
+    if commit in AFTER_0_11:
+        names.append("by-name")
+        line = f"init {HOSTS[0]} --output-dir by-name --days 36500 --ca-days 36500"
+        python_of(code, directory, "-c", INIT_BY_NAME, *line.split())
     with tarfile.open(SAMPLES / f"{commit}.tar.xz", "x:xz") as sample:
         for name in names:
             sample.add(directory / name, name, filter=_without_the_machine)
