@@ -96,7 +96,17 @@ def test_the_rate_limiter_lets_requests_pass_in_an_outage(
         assert names["is_allowed"]("bob")
         assert cluster.reactor.seconds() - begun < 0.5
         cluster.advance(1)
-    assert caplog.text.count("without a rate limit") == 1
+    assert caplog.text.count("without a shared rate limit") == 1
+
+
+def test_a_timeout_does_not_lift_the_rate_limit(cluster, monkeypatch):
+    monkeypatch.setattr("time.monotonic", cluster.reactor.seconds)
+    monkeypatch.setattr("time.time", lambda: 6000.0)
+    names = run(python_blocks("recipes.md", "Leader election", "A rate limiter"))
+    for member in cluster.members.values():
+        member.freeze()
+    assert sum(names["is_allowed"]("bob") for _ in range(300)) == 100
+    assert names["is_allowed"]("eve")
 
 
 def test_a_bad_value_keeps_the_last_valid_one(cluster, caplog):
@@ -207,5 +217,8 @@ def test_the_examples_that_begin_in_a_shell(kvdb_member, tmp_path, monkeypatch):
         "allowed",
         "refused",
     ]
+    # The name is too long for a key, and is cut within a character.
+    long = limiter.replace("ann+shop", "a" + "é" * 5000)
+    assert sh(f"for _ in 1 2; do {long}; done; echo $count").split()[-1] == "2"
     kvdb_member.pause()
     assert sh(limiter) == "allowed\n"
