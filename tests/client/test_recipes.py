@@ -217,8 +217,8 @@ def test_the_examples_that_begin_in_a_shell(kvdb_member, tmp_path, monkeypatch):
         "allowed",
         "refused",
     ]
-    # The name is too long for a key, and is cut within a character.
-    long = limiter.replace("ann+shop", "a" + "é" * 5000)
-    assert sh(f"for _ in 1 2; do {long}; done; echo $count").split()[-1] == "2"
+    # A caller must not lift the limit by making curl fail.
+    limiter += " || echo refused"
+    assert sh(limiter.replace("ann+shop", "a" * 5000)) == "refused\n"
     kvdb_member.pause()
-    assert sh(limiter) == "allowed\n"
+    assert sh(limiter.replace("ann+shop", "bob")) == "refused\n"
