@@ -65,6 +65,8 @@ def test_the_blocking_examples(cluster, capsys, monkeypatch):
     assert "sending to ada@example.com" in printed
     assert "/services/web/2 has crashed" in printed
     assert [names["is_allowed"]("ann") for _ in range(100)][-2:] == [True, False]
+    client.counter("/rate/100/bob").add(99)  # as other processes would
+    assert [names["is_allowed"]("bob") for _ in range(2)] == [True, False]
     client.put("/rate/100/ann", "500")  # which never expires
     monkeypatch.setattr("time.time", lambda: 6060.0)
     assert names["is_allowed"]("ann")
