@@ -43,7 +43,7 @@ def copies_of(node):
     return list(data_of(node).glob("data.*"))
 
 
-def wait_until_whole(cluster, status=lambda node: node.status()):
+def wait_until_whole(cluster):
     """Wait until three healthy voters serve; return their ids by their numbers."""
 
     def ids():
@@ -51,7 +51,7 @@ def wait_until_whole(cluster, status=lambda node: node.status()):
         for number, node in cluster.nodes.items():
             if not node.ready():
                 return None
-            own = status(node)
+            own = node.status()
             roles = sorted(one["role"] for one in own["members"])
             if roles != ["follower", "follower", "leader"] or own["alarms"]:
                 return None
@@ -97,7 +97,7 @@ def test_each_disk_is_emptied_in_turn_under_a_writer(tmp_path):
     cluster.prepare(3, "https")
     for node in cluster.nodes.values():
         node.tls = authority.client_context()
-    login = {"Authorization": "Bearer root.apple"}
+        node.login = {"Authorization": "Bearer root.apple"}
     urls = [node.url for node in cluster.nodes.values()]
     settings = {
         "tls": TLS.from_files(authority.path),
@@ -105,9 +105,6 @@ def test_each_disk_is_emptied_in_turn_under_a_writer(tmp_path):
         "timeout": 100,
     }
     stop = threading.Event()
-
-    def status(node):
-        return node.ask("GET", "/_/status", headers=login).json()
 
     def write():
         with Client(urls, **settings) as client:
@@ -119,24 +116,24 @@ def test_each_disk_is_emptied_in_turn_under_a_writer(tmp_path):
     with contextlib.ExitStack() as stack:
         stack.callback(cluster.end)
         cluster.start()
-        wait_until_whole(cluster, status)
+        wait_until_whole(cluster)
         written = stack.enter_context(ThreadPoolExecutor(1)).submit(write)
         stack.callback(stop.set)
         nodes = sorted(
-            cluster.nodes.values(), key=lambda n: status(n)["role"] != "leader"
+            cluster.nodes.values(), key=lambda n: n.status()["role"] != "leader"
         )
         for new_id, node in enumerate(nodes, 4):
             node.kill()
             shutil.rmtree(data_of(node))
             node.start()
-            assert wait_until_whole(cluster, status)[node.number] == new_id
+            assert wait_until_whole(cluster)[node.number] == new_id
         stop.set()
         with Client(urls, **settings) as client:
             wanted = {b"/n/%d" % number for number in range(written.result())}
             assert {item.key for item in client.list("/n/")} == wanted
         for node in nodes:
-            assert sum("was replaced by" in w for w in status(node)["warnings"]) == 3
-            metrics = node.ask("GET", "/metrics", headers=login).body
+            assert sum("was replaced by" in w for w in node.status()["warnings"]) == 3
+            metrics = node.ask("GET", "/metrics").body
             assert b"kvdb_server_member_replacements_total 3" in metrics
             assert "has lost its data, and is replaced" in node.log
             node.stop()

@@ -145,12 +145,14 @@ class Process:
         return ask(method, self.url + target, body, headers, timeout, self.tls)
 
     def ready(self) -> bool:
-        """Whether it is ready."""
+        """Whether it is ready, and serves requests with `login` if that is set."""
         assert self.process is not None, "it was never started"
         if self.process.poll() is not None:
             raise AssertionError(f"node {self.number} has ended:\n{self.log[-3000:]}")
+        # A member is ready before the accounts of `--initial-accounts` exist.
+        targets = ["/_/ready", "/_/status"] if self.login else ["/_/ready"]
         with contextlib.suppress(OSError):
-            return self.ask("GET", "/_/ready", timeout=2).status == 200
+            return all(self.ask("GET", one, timeout=2).status == 200 for one in targets)
         return False
 
     def wait_ready(self) -> None:
