@@ -57,6 +57,9 @@ def wait_until_whole(cluster):
                 return None
             if any("upgraded" in warning for warning in own["warnings"]):
                 return None
+            # `status --check` asks the others at the URLs that they have reported.
+            if not all(one["client_url"] for one in own["members"]):
+                return None
             found[number] = own["id"]
         return found
 
@@ -243,10 +246,8 @@ def test_a_corrupt_block_is_found_by_a_read(cluster):
     assert node.process.poll() in (1, None)
     start_until_it_stays(node)
     assert_rejoined(cluster, node, 4, kept=1)
-    [finding] = kvdbctl("status", "--check", "--endpoints", node.url, status=1)[
-        "findings"
-    ]
-    assert finding.endswith(copies_of(node)[0].name)
+    found = kvdbctl("status", "--check", "--endpoints", node.url, status=1)["findings"]
+    assert len(found) == 1 and found[0].endswith(copies_of(node)[0].name), found
 
 
 def test_a_corrupt_block_is_found_by_a_compaction(cluster):

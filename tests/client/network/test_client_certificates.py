@@ -173,7 +173,9 @@ def test_a_watch_and_a_lock_outlast_an_expired_certificate(
         ExitStack() as members,
         start(authority, tmp_path, port=port) as member,
         sync.Client(member.url, tls=tls, timeout=PATIENCE) as client,
-        client.lock("/lock", ttl=600) as lock,
+        # After a slow restart, a lock would take all turns of a shared back-off.
+        sync.Client(member.url, tls=tls, timeout=PATIENCE) as holder,
+        holder.lock("/lock", ttl=600) as lock,
         client.watch("/watched") as watch,
     ):
         event = threads.submit(next, watch)
