@@ -26,6 +26,7 @@ from kvdb.peer.handshake import (
     encode_hello,
     encode_refusal,
 )
+from kvdb.peer.rejoining import RejoinRequest, request_frame
 from kvdb.peer.snapshots import _END, ResultCode, encode_result
 from kvdb.queries import renewal_codec
 from kvdb.raft.confchange import encode_conf_change
@@ -259,6 +260,8 @@ def _seeds() -> dict[str, list[bytes]]:
     refusal = encode_refusal(Refusal(RefusalCode.WRONG_CLUSTER, "why"))
     hello = encode_frame(FrameType.HELLO, _HELLO)
     refuse = encode_frame(FrameType.REFUSE, refusal)
+    asker = MemberIdentity(2, 1002, 7, "http://h:2")
+    rejoin = encode_frame(*request_frame(RejoinRequest(identity=asker, has_data=True)))
     at_rest = [
         encode_stored(Record(b"value", 1, 2, 3, 4)),
         encode_event(Event(CommandType.PUT, 1, 2, b"/k")),
@@ -280,6 +283,7 @@ def _seeds() -> dict[str, list[bytes]]:
         "peer-url": _URLS,
         "connection": [
             *_choose([(0, 0), (1, 5)], [hello + frames[0], refuse, b"GET / HTTP"]),
+            *_choose([(1, 0)], [rejoin, encode_frame(FrameType.WHO_ASKS)]),
             *_choose([(2, 0), (11, 9)], [b"".join(frames), refuse, hello]),
             *_choose([(6, 0), (31, 9)], [begin + chunk + end, begin + refuse]),
         ],

@@ -72,6 +72,7 @@ from kvdb.store.codecs.command_codec import (
     decode_member_change,
     encode_command,
     encode_member_change,
+    split_permit,
 )
 from kvdb.store.commands import Member, Put
 from kvdb.store.engine.base import View
@@ -493,7 +494,8 @@ def command(data: bytes) -> None:
     again = decode_command(encode_command(*numbers, found))
     assert again[1] == found
     if isinstance(found, Put):
-        assert len(encode_command(*numbers, found)) == len(data)
+        _, without_permit = split_permit(data)
+        assert len(encode_command(*numbers, found)) == len(without_permit)
 
 
 def member_change(data: bytes) -> None:
@@ -510,6 +512,8 @@ def member_change(data: bytes) -> None:
         found.url,
         found.idempotency_key,
         found.judged,
+        found.replica,
+        found.replaces,
     )
     assert decode_member_change(again) == found
 

@@ -29,6 +29,7 @@ from kvdb.peer.addresses import parse_peer_url
 from kvdb.peer.connection import PeerSettings
 from kvdb.peer.handshake import Hello, MemberIdentity, Refusal, admit
 from kvdb.peer.peers import Peers
+from kvdb.peer.rejoining import RejoinRequest, Ruling, Verdict
 from kvdb.peer.report import MemberReport
 from kvdb.peer.snapshots import SnapshotRefused, SnapshotSink
 from kvdb.raft.messages import Entry, Message, MessageType
@@ -340,6 +341,7 @@ class Member:
         self.refusals: list[tuple[int, Refusal]] = []
         self.offers: list[Message] = []
         self.sink: Sink | None = Sink()
+        self.rejoin_request: RejoinRequest | None = None
         self.peers = peers_class(
             network.clock, Random(node), self, self._listen, self._dial, settings
         )
@@ -370,6 +372,9 @@ class Member:
 
     def judge(self, hello: Hello) -> Refusal | None:
         return admit(hello, self.identity, self.instances, self.removed, {})
+
+    def rule_on(self, request: RejoinRequest) -> Verdict:
+        return Verdict(Ruling.AS_USUAL)
 
     def messages_received(self, sender: int, messages: Sequence[Message]) -> None:
         self.received += [(sender, message) for message in messages]
