@@ -74,7 +74,7 @@ from kvdb.store.codecs.command_codec import (
     encode_member_change,
     split_permit,
 )
-from kvdb.store.commands import Member, Put
+from kvdb.store.commands import Member, Outcome, OutcomeStatus, Put
 from kvdb.store.engine.base import View
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.membership.peer_urls import url_problem
@@ -538,16 +538,21 @@ def _one_event(data: bytes) -> record_codec.Event:
     return event
 
 
+def _kept_outcome(data: bytes) -> tuple[Outcome, bytes]:
+    """Decode an outcome, without a reason unless it is a refusal: no other has one."""
+    found, fingerprint = record_codec.decode_outcome(data)
+    if found.status is not OutcomeStatus.REFUSED:
+        found = Outcome(found.status, found.revision, results=found.results)
+    return found, fingerprint
+
+
 def at_rest(data: bytes) -> None:
     """The decoders of the engine's records. Flags: which one."""
     given = Input.of(data)
     pairs: list[tuple[Callable[[bytes], Any], Callable[[Any], bytes]]] = [
         (record_codec.decode_record, record_codec.encode_record),
         (_one_event, record_codec.encode_event),
-        (
-            record_codec.decode_outcome,
-            lambda found: record_codec.encode_outcome(*found),
-        ),
+        (_kept_outcome, lambda found: record_codec.encode_outcome(*found)),
         (record_codec.decode_member, record_codec.encode_member),
         (record_codec.decode_conf_state, record_codec.encode_conf_state),
     ]
