@@ -84,7 +84,9 @@ def diverge(site):
         " && git config --global user.email a@example.com"
         f" && git init -q && {commit} && git clone -q . bob"
     )
-    machines.type("! grep -rl 'PRIVATE KEY' bob/kvdb-cluster")
+    # A kept wheel is not compressed, and kvdb's source has the words "PRIVATE KEY".
+    find_keys = "grep -rl -e '-----BEGIN [A-Z ]*PRIVATE KEY-----'"
+    machines.type(f"{find_keys} kvdb-cluster && ! {find_keys} bob/kvdb-cluster")
     for name in SECRETS:
         machines.type(f"cp kvdb-cluster/admin/{name} bob/kvdb-cluster/admin")
     theirs, ours = {"max-value-bytes": 3000}, {"log-format": "json"}
