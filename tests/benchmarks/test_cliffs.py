@@ -90,7 +90,10 @@ def test_every_piece_is_valid_on_kvdb_while_the_probe_writes(tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
     timings = json.loads((tmp_path / "results.json").read_text())["timings"]
     assert [one["piece"] for one in timings] == list(PIECES)
-    assert all(one["cpu_seconds"] > 0 and one["waits"]["puts"] for one in timings)
+    for one in timings:
+        # Linux may add a running thread's CPU time only at its next tick, in 10 ms.
+        assert one["cpu_seconds"] > 0 or one["seconds"] < 0.01, one
+        assert one["waits"]["puts"], one
     assert "longest ms" in (tmp_path / "results.md").read_text()
 
 
