@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -35,7 +35,10 @@ def back_up(cluster: GuideCluster) -> None:
     until(
         lambda: "revision 2, full" in cluster.run("kvdbctl status"), "it is backed up"
     )
-    cluster.replaced["2026-12-17T09:30:00Z"] = f"{datetime.now(UTC):%FT%TZ}"
+    # The start of the present second may lie before that of the backup.
+    moment = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=1)
+    until(lambda: datetime.now(UTC) >= moment, "the next second has begun")
+    cluster.replaced["2026-12-17T09:30:00Z"] = f"{moment:%FT%TZ}"
     cluster.type(BACKUP, "Take a backup file", "Encrypt backups")
     cluster.shell.environment |= key.environ
     cluster.type(BACKUP, "Check the backup")
