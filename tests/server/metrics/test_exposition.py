@@ -195,8 +195,14 @@ def test_a_real_cluster_is_scraped(tmp_path: Path) -> None:
         others = [n for n in cluster.nodes.values() if n is not leader]
         peers = [str(n.number) for n in others]
         lags = [f"kvdb_raft_peer_lag{{peer={peer}}}" for peer in peers]
-        until(lambda: not any(scrape(leader.url)[lag] for lag in lags), "all caught up")
-        found = scrape(leader.url)
+
+        def settled():
+            # The members of a new cluster append entries of their own at any moment.
+            now = scrape(leader.url)
+            unapplied = now["kvdb_raft_last_index{}"] - now["kvdb_raft_applied_index{}"]
+            return not unapplied and not any(now[lag] for lag in lags) and now
+
+        found = until(settled, "all entries replicated and applied")
         assert found["kvdb_server_is_leader{}"] == 1
         assert found["kvdb_server_has_leader{}"] == 1
         assert found["kvdb_store_revision{}"] == 21
@@ -210,7 +216,7 @@ def test_a_real_cluster_is_scraped(tmp_path: Path) -> None:
             assert found[f"kvdb_network_peer_received_bytes_total{{peer={peer}}}"] > 0
             trip = found[f"kvdb_network_peer_round_trip_time_seconds{{peer={peer}}}"]
             assert 0 < trip < 1
-        assert found["kvdb_raft_applied_index{}"] == found["kvdb_raft_last_index{}"]
+        assert found["kvdb_raft_applied_index{}"] > 20
         assert found["kvdb_server_proposals_failed_total{reason=busy}"] == 0
         assert found["process_resident_memory_bytes{}"] > 1e6
         # The reference is generated from this table, so no metric may bypass it.
