@@ -94,6 +94,7 @@ def test_every_piece_is_valid_on_kvdb_while_the_probe_writes(tmp_path):
         # Linux may add a running thread's CPU time only at its next tick, in 10 ms.
         assert one["cpu_seconds"] > 0 or one["seconds"] < 0.01, one
         assert one["waits"]["puts"], one
+    assert any(one["cpu_seconds"] > 0 for one in timings)
     assert "longest ms" in (tmp_path / "results.md").read_text()
 
 

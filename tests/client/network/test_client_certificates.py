@@ -159,11 +159,12 @@ def test_a_watch_and_a_lock_outlast_an_expired_certificate(
     authority, tmp_path, monkeypatch
 ):
     def record(attempts, endpoint, error, real=Attempts.no_response_from):
-        if "watched" in attempts.request.target and "expired" in str(error):
-            refusals.append(error)
+        target = attempts.request.target
+        if "expired" in str(error) and target != "/k":
+            refused.add("watch" if "watched" in target else "lock")
         real(attempts, endpoint, error)
 
-    refusals = []
+    refused = set()
     monkeypatch.setattr(Attempts, "no_response_from", record)
     pair, expired = authority.issue(), authority.issue(begins=-2 * DAY, ends=-DAY)
     tls = TLS.from_files(authority.path, pair.cert, pair.key)
@@ -184,7 +185,7 @@ def test_a_watch_and_a_lock_outlast_an_expired_certificate(
         members.enter_context(start(authority, tmp_path, port=port))
         with pytest.raises(NotTrusted):
             client.get("/k")
-        until(lambda: refusals, "the watch is refused")
+        until(lambda: refused == {"watch", "lock"}, "both are refused")
         pair.take(authority.issue())
         revision = client.put("/watched", "v")
         assert event.result(PATIENCE).revision == revision
