@@ -25,6 +25,7 @@ RELEASES = {
     "961cdab": 10,
     "bd80304": 10,
     "5251bde": 11,
+    "128b023": 11,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
