@@ -80,8 +80,7 @@ class Copies:
         connected; otherwise return None.
         """
         start, node = peer.starts.newest, peer.node_id
-        # Earlier releases send no starts, so their copies cannot be recognized.
-        if start is None:
+        if start is None:  # the peer is too old, and is refused for that
             return None
         if start in self._refused:
             return self._refused[start]
