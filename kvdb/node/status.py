@@ -220,8 +220,7 @@ def _access_warnings(own: StatusSources, reports: Reports) -> Iterator[str]:
     lacking: list[str] = []
     for member in sorted(own.store.members.keys() - {own.raft.node_id}):
         found = reports.latest(member)
-        digest = None if found is None else found[1].access_digest
-        if digest is not None and digest != own_digest:
+        if found is not None and (digest := found[1].access_digest) != own_digest:
             (differing if digest else lacking).append(str(member))
     if differing:
         what = (

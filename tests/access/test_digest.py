@@ -3,7 +3,6 @@
 import json
 
 import pytest
-from attrs import evolve
 
 from kvdb.access.digest import digest_of
 from kvdb.access.rules import parse_access
@@ -77,9 +76,5 @@ async def test_the_status_names_the_members_that_differ(tmp_path):
         assert warnings(last) == [
             "members 1, 2, 3 have an access file, unlike this one"
         ]
-        for sender in (3, 4):  # as members of an earlier release report
-            _, report = first.reports.latest(sender)
-            first.report_received(sender, evolve(report, access_digest=None))
-        assert warnings(first) == []
     finally:
         await nodes.end()

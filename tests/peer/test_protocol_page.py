@@ -72,7 +72,7 @@ def test_hello():
         "purpose": 2,
         "length": 10,
         "sender's peer URL": b"http://h:1",
-        "if the highest": 15,
+        "number of starts": 15,
         "number of ids": 1,
         "the ids": 16,
         "optional": 17,
@@ -166,7 +166,7 @@ def test_report():
         "length of its clients": b"url",
         "number of links": [11, 12],
         "number of windows": [13 << 64 | 14],
-        "flags: .*4 its disk is full, 8 conditions.*16 an access digest.*32 the": 252,
+        "flags: .*4 its disk is full, 8 conditions.*16 and 64.*32 the": 252,
         "conditions": 15,
         "access digest": 16,
         "hash of its": 17,
@@ -196,4 +196,5 @@ def test_numbers():
     assert numbered("Messages", "[A-Z_]+") == {t.name: t for t in TRAVELLING.values()}
     results = ", ".join(f"{code.value} {code.name.lower()}" for code in ResultCode)
     assert results in " ".join(section("Snapshots").split())
-    assert f"versions {MIN_VERSION} to {MAX_VERSION}," in section("Handshake")
+    assert MIN_VERSION == MAX_VERSION
+    assert f"only version {MAX_VERSION}," in section("Handshake")

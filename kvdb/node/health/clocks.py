@@ -68,9 +68,9 @@ class Clocks:
         agreed = self._clock.seconds() + self._majority
         return agreed if abs(own - agreed) > OUTVOTED_SECONDS else own
 
-    def received(self, sender: int, time_ms: int | None) -> None:
-        """Note the time in a report; None if the sender's release reports none."""
-        if time_ms is None or sender not in self._members():
+    def received(self, sender: int, time_ms: int) -> None:
+        """Note the time in a report."""
+        if sender not in self._members():
             return
         now = self._clock.seconds()
         _, readings = self._readings.get(sender, (now, deque(maxlen=KEPT_READINGS)))

@@ -155,17 +155,6 @@ def test_a_learner_shortens_no_history():
     assert leader.store.compacted_revision == 0
 
 
-@pytest.mark.slow
-def test_full_members_of_an_earlier_release_get_space():
-    cluster = with_history(3)
-    run(cluster, 2, lambda report: evolve(report, history=None))
-    assert cluster.leader().store.compacted_revision == 0
-    run(cluster, 8, lambda report: evolve(report, history=None, is_full=True))
-    assert cluster.leader().store.compacted_revision == 0
-    run(cluster, 4, lambda report: evolve(report, history=None, is_full=True))
-    assert cluster.leader().store.history_bytes() == 0
-
-
 def test_writes_are_slowed_until_the_space_comes_back(monkeypatch):
     cluster = with_history(1)
     node = cluster.leader()
