@@ -61,9 +61,7 @@ MAX_STORED_BYTES: Final = MAX_ENTRY_BYTES - (1 << 20)
 The longest value, and the highest setting of `--max-request-bytes`.
 
 The limit is 1 MiB below the largest log entry, which leaves space for the encoding of a
-transaction with the most operations allowed.  Every release can replicate and store a
-value of this size, but a leader of an earlier release may drop a forwarded write with a
-value over 8 MiB.
+transaction with the most operations allowed.
 """
 
 MAX_NAME_BYTES: Final = 256

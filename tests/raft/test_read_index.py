@@ -19,7 +19,7 @@ from tests.raft.reading import (
 
 
 def test_delayed_responses_do_not_confirm_a_read_on_a_deposed_leader():
-    """Member 2 repeats its context, as a follower of an earlier release does."""
+    """Member 2 repeats its context."""
     group = led_by_1(3)
     delayed = hold(group, MessageType.HEARTBEAT_RESP)
     read(group, 2, b"repeated")

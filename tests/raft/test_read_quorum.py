@@ -201,7 +201,7 @@ def test_requests_of_different_members_do_not_add_up():
 @pytest.mark.parametrize(
     "term_of",
     [lambda term: 0, lambda term: term - 1, lambda term: term + 1],
-    ids=["an earlier release", "an earlier term", "a later term"],
+    ids=["no term", "an earlier term", "a later term"],
 )
 def test_a_request_without_the_leaders_term_needs_heartbeats(term_of):
     group = led(3)
