@@ -74,6 +74,9 @@ class Condition(enum.Enum):
     list answers for another one."""
     JOINING = "joining"
     """The member is a learner that the leader will promote to a voter."""
+    OLD_FORMAT = "old-format"
+    """The member's data is from a release that it cannot run beside, and some other
+    member may still run that release."""
 
 
 class Ability(enum.Enum):
@@ -197,6 +200,9 @@ EFFECTS: Final[Mapping[Condition, Effects]] = {
     # A rolling restart takes the next member down once this one is ready, and the
     # majority then needs its vote.
     Condition.JOINING: Effects({Ability.READY}),
+    # `Capabilities` refuses the writes, and names the ways to upgrade.  As the leader,
+    # it would leave an old member without entries.
+    Condition.OLD_FORMAT: Effects({Ability.READY, Ability.LEAD}),
 }
 """For each health condition, such as a full disk, what a member must not do while it
 holds, and whether an operator has to act."""

@@ -32,6 +32,7 @@ _OTHER_CELLS: Final = {
     (Condition.NO_LEADER, Ability.WATCH): "end",
     (Condition.NO_SPACE, Ability.WRITE): "507",
     (Condition.DISK_FULL, Ability.WRITE): "507",
+    (Condition.OLD_FORMAT, Ability.WRITE): "409",
 }
 _ETCD_ALARMS: Final = {
     Condition.NO_SPACE: "`NOSPACE`",

@@ -60,7 +60,7 @@ def listed(node, prefix):
     page = node.ask("GET", f"/_/kv?prefix={prefix}&limit=1000").json()
     assert page["next"] is None
     for key in page["keys"]:
-        key.pop("seconds_left", None)  # it changes, and earlier releases lack it
+        key.pop("seconds_left", None)  # it changes
     return page["keys"]
 
 

@@ -777,23 +777,9 @@ MUTANTS: Final = (
     Mutant(
         "--rejoin: a member is replaced before all know the record",
         "node/members/replacements.py",
-        "store.known_version < REJOIN_VERSION",
+        "store.known_version < MIN_VERSION",
         "False",
         tests=f"{_REJOINS}::test_nobody_is_replaced_until_the_upgrade_is_recorded",
-    ),
-    Mutant(
-        "--rejoin: the upgrade waits for a member that waits for the upgrade",
-        "node/members/replacements.py",
-        "self.note_version(member.id, REJOIN_VERSION)",
-        "pass",
-        tests=f"{_REJOINS}::test_a_leader_that_never_met_the_lost_member_records_the_upgrade",
-    ),
-    Mutant(
-        "--rejoin: a copy elsewhere makes a member count as upgraded",
-        "node/members/replacements.py",
-        "await self._meet(member, request)\n                self.note_version",
-        "self.note_version",
-        tests=f"{_REJOINS}::test_an_empty_copy_elsewhere_does_not_complete_the_upgrade",
     ),
     Mutant(
         "a readdressed member is replaced at its former URL",
@@ -1454,13 +1440,6 @@ MUTANTS: Final = (
         tests="tests/node/writes/test_proposals.py tests/node/members",
     ),
     Mutant(
-        "the new entry format is used while an earlier release is running",
-        "node/members/membership.py",
-        "            judged = self._judged(match) if is_known else None\n",
-        "            judged = self._judged(match)\n",
-        tests="tests/node/members",
-    ),
-    Mutant(
         "a member that was not connected yet counts as upgraded",
         "node/members/capabilities.py",
         "        others = [node for node in self.store.members if node != self.node_id]\n",
@@ -1470,8 +1449,8 @@ MUTANTS: Final = (
     Mutant(
         "a change is checked before it is queued, and never again",
         "node/members/membership.py",
-        "            judged = self._judged(match) if is_known else None\n",
-        "            judged = None\n",
+        "judged=self._judged(match),",
+        "judged=None,",
         tests="tests/node/members/test_membership.py",
     ),
     Mutant(
@@ -1482,11 +1461,18 @@ MUTANTS: Final = (
         tests="tests/store",
     ),
     Mutant(
-        "hashes are compared with those of an earlier release",
-        "peer/links.py",
-        "        report if connection.version >= JUDGED_VERSION else evolve(report, windows=())\n",
-        "        report if connection.version else evolve(report, windows=())\n",
-        tests="tests/peer",
+        "old data is raised beside a member that cannot read the new format",
+        "node/members/capabilities.py",
+        "if version > MIN_VERSION or self.has_met_earlier_than(version):",
+        "if version > MIN_VERSION:",
+        tests="tests/node/members/test_old_data.py",
+    ),
+    Mutant(
+        "old data is raised before the member can have met an old one",
+        "node/members/capabilities.py",
+        "return self._is_new_cluster or self.has_waited",
+        "return True",
+        tests="tests/node/members/test_old_data.py",
     ),
     Mutant(
         "non-ASCII characters are allowed in a peer URL",
@@ -3136,15 +3122,8 @@ MUTANTS: Final = (
     Mutant(
         "forwarded renewal: a follower waits for its own log",
         "node/leader_calls.py",
-        "return self._raft.leader == NO_NODE or self._serves_calls(self._raft.leader)",
+        "return not raft.leading and raft.running and self._health.allows(Ability.WRITE)",
         "return False",
-        tests="tests/queries/test_forwarded_renewals.py",
-    ),
-    Mutant(
-        "forwarded renewal: an earlier release gets a call",
-        "node/leader_calls.py",
-        ".get(node, 0) >= LEADER_CALLS_VERSION",
-        ".get(node, 0) > 0",
         tests="tests/queries/test_forwarded_renewals.py",
     ),
     Mutant(

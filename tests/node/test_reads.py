@@ -80,7 +80,6 @@ class ReadsTests(SynchronousTestCase):
         self.assertEqual(len(self.asked), 3)
 
     def test_no_context_is_used_twice(self) -> None:
-        """A leader of an earlier release confirms a repeated context too early."""
         for _ in range(MAX_ROUNDS):
             self.submit(0.0)
             self.ask()

@@ -2,7 +2,6 @@
 
 import pytest
 
-from kvdb.store.releases import MAX_VERSION
 from tests.node.cluster import url
 from tests.upstream.members import Client, after_power_loss, three
 
@@ -14,7 +13,6 @@ def learners(client):
 
 def add(client):
     client.cluster.add(4)
-    client.cluster.versions = dict.fromkeys(client.cluster.machines, MAX_VERSION)
     return client.call("MemberAdd", peerURLs=[url(4)], isLearner=True).member.ID
 
 

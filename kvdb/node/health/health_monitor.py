@@ -72,6 +72,7 @@ class HealthMonitor(RaftObserver):
     records those conditions in its `Health`.
 
     @ivar is_leaving: returns whether this member was removed from the cluster.
+    @ivar has_old_format: returns whether the data must stay in an old release's format.
     @ivar caught_up: called once, when the member has applied everything that the
         cluster committed before the member started.
     @ivar refused_by: returns the ids of the members that refuse this one because they
@@ -91,6 +92,7 @@ class HealthMonitor(RaftObserver):
     read_barrier: Callable[[], Deferred[None]]
     data: LogAndStore
     is_leaving: Callable[[], bool]
+    has_old_format: Callable[[], bool]
     caught_up: Callable[[], None]
     snapshot_progress: Callable[[], str | None]
     has_caught_up: bool = field(default=False, init=False)
@@ -220,6 +222,8 @@ class HealthMonitor(RaftObserver):
         own = self.store.members.get(self.raft.node_id)
         if own is not None and own.learner and not own.replica:
             yield Condition.JOINING, "this member has joined, and does not vote yet"
+        if self.has_old_format():
+            yield Condition.OLD_FORMAT, "another member may run too old a release"
         yield from self._conditions_of_disk()
         if self._is_behind():
             yield (

@@ -4,7 +4,6 @@ from kvdb.backup.encryption import Identities
 from kvdb.backup.place import Place, VolatileNotes
 from kvdb.backup.storage.encrypted import EncryptedStorage
 from kvdb.node.backup.place_destination import PlaceDestination
-from kvdb.store.releases import MAX_VERSION
 from tests.backup.memory import MemoryStorage
 from tests.backup.shipped import state_of
 from tests.node.backup.reporting import Reporting
@@ -23,7 +22,6 @@ class BackedUp(Reporting):
         self.readable = EncryptedStorage(self.place, identities)
         settings["backup_recipients"] = (key.public,) if key else ()
         super().__init__(size, None, **settings)
-        self.versions = dict.fromkeys(self.machines, MAX_VERSION)
         self.notes = {node_id: VolatileNotes() for node_id in self.machines}
         for node_id in self.machines:
             self.reopen(node_id)

@@ -20,7 +20,9 @@ from kvdb.raft.messages import Entry
 from kvdb.store.commands import Compact, Delete, Put
 from kvdb.store.engine.base import FULL_BACKLOG
 from kvdb.store.engine.memory import CORRUPT_BLOCK, MemoryEngines
+from kvdb.store.releases import MIN_VERSION
 from kvdb.store.store import Store
+from kvdb.store.store_state import STORE_FORMAT
 from tests.node.cluster import Cluster, Wire
 from tests.node.health.conditions import force, settled
 from tests.node.served import KEY, Served, exchange_reports, run_with_reports
@@ -62,11 +64,11 @@ def test_every_condition_has_effects_a_row_in_the_manual_and_a_cause():
 
 
 def test_the_bits_of_conditions_never_change():
-    names = [one.value for one in from_bits(0b1111_1111_1111_1111)]
+    names = [one.value for one in from_bits(0b1_1111_1111_1111_1111)]
     assert names == [
         *("replaying", "catching-up", "no-leader", "leaving", "no-space", "disk-full"),
         *("disk-hung", "engine-stalled", "behind", "store-damaged", "data-gone"),
-        *("disk-slow", "refused", "halted", "held-back", "joining"),
+        *("disk-slow", "refused", "halted", "held-back", "joining", "old-format"),
     ]
     assert from_bits(to_bits([Condition.BEHIND]) | 1 << 31) == [Condition.BEHIND]
 
@@ -145,7 +147,8 @@ def test_every_consumer_follows_the_table(condition, monkeypatch):
         "Range": served.call("kv/range", key=KEY),
     }
     assert served_or_refused(reads) == row["linearizable reads"]
-    if row["writes"] != "507":  # that depends on the write: see test_write_gate.py
+    # These follow from the cause: see test_write_gate.py and test_old_data.py.
+    if row["writes"] not in ("507", "409"):
         writes = {
             "PUT": served.status("PUT", "/k", b"w"),
             "DELETE": served.status("DELETE", "/k"),
@@ -161,6 +164,7 @@ def test_every_consumer_follows_the_table(condition, monkeypatch):
 
 def restart_after_a_crash(cluster, leader, node):
     machine = machine_of(cluster, node)
+    cluster.until(node.store.engine.flushed)  # that flush has the store's format
     machine.crash()
     return machine.start()
 
@@ -248,6 +252,12 @@ def join(cluster, leader, node):
     return joiner
 
 
+def meet_an_old_member(cluster, leader, node):
+    node.store.format_version = STORE_FORMAT - 1
+    node.capabilities.versions = lambda: {leader.raft.node_id: MIN_VERSION - 1}
+    return node
+
+
 def diverge(cluster, leader, node):
     node.stop = lambda why, status: None  # its clients' connections are still open
     node.reports.diverged("its data has diverged")
@@ -271,6 +281,7 @@ CAUSES = {
     Condition.HALTED: diverge,
     Condition.HELD_BACK: meet_another_cluster,
     Condition.JOINING: join,
+    Condition.OLD_FORMAT: meet_an_old_member,
 }
 
 

@@ -131,7 +131,6 @@ def test_the_oldest_end_first_whoever_leads(monkeypatch):
     monkeypatch.setattr(lease_expiry, "MAX_ABANDONED_LEASES", 5)
     monkeypatch.setattr(lease_expiry, "MAX_FORGOTTEN_AT_ONCE", 2)
     cluster = Cluster(3, tick=0.1)
-    cluster.versions = dict.fromkeys((1, 2, 3), NEWEST.version)
     write(cluster, NEWEST)
     write(cluster, GrantLease(100, DAY))
     for one in range(30, 0, -1):

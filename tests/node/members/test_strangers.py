@@ -34,7 +34,7 @@ def cluster():
 
 
 def received(code, sender=None):
-    """A refusal as it arrives; without a sender, that of an earlier release."""
+    """A refusal as it arrives, which may name no sender."""
     hello = sender and Hello(sender, 1, Purpose.MESSAGES)
     return decode_refusal(encode_refusal(Refusal(code, "no"), hello))
 
@@ -77,7 +77,7 @@ def test_only_the_dialled_member_is_obeyed(cluster, code):
     ("code", "results"),
     [(WRONG, [False, False]), (REMOVED, [False, True]), (OLDER, [True])],
 )
-def test_refusals_of_earlier_releases(cluster, code, results):
+def test_refusals_without_a_sender(cluster, code, results):
     node = cluster.node(1)
     for other, result in enumerate(results, 2):
         node.refused(other, received(code))

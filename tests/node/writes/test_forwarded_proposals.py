@@ -147,7 +147,6 @@ class ForwardedTests(SynchronousTestCase):
         self.assertEqual(self.batches, [[write(1).data]])
 
     def test_what_may_not_be_stored_is_dropped(self) -> None:
-        """An earlier release may forward it."""
         long = encode_command(1, 1, 5, Put(bytes(MAX_KEY_BYTES + 1), b""))
         entries = [Entry(0, 0, data=join_commands([long])), write(1)]
         self.forwarded.hold(0.0, 2, entries)
