@@ -10,6 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb import __version__
 from kvdb.database import (
     MembershipRefused,
     NoSpace,
@@ -424,6 +425,10 @@ class Members(SynchronousTestCase):
         strict = Server(RestSettings(strict_version=True))
         self.assertEqual(strict.ask("GET", "/version").body, body)
 
+    def test_the_version_names_the_release(self) -> None:
+        reported = json.loads(self.ask("GET", "/version").body)
+        self.assertEqual(reported["kvdb"], __version__)
+
     def test_another_version_can_be_reported(self) -> None:
         server = Server(RestSettings(etcd_version="3.5.21"))
         reported = json.loads(server.ask("GET", "/version").body)
@@ -632,3 +637,17 @@ def test_host_is_required_except_of_probes():
         talk = Server().connect()
         talk.say(f"GET {line}\r\n\r\n".encode())
         assert [reply.status for reply in talk.replies()] == [status]
+
+
+@pytest.mark.parametrize("prefix", ["/v3beta", "/v3alpha"])
+def test_keys_below_the_prefixes_of_etcd(prefix):
+    server = Server()
+    for key in (f"{prefix}/", f"{prefix}/app", f"{prefix}/kv/range/x"):
+        assert server.ask("PUT", key, b"v").status == 204
+        assert (
+            server.ask("GET", key).body == server.ask("GET", f"/_/kv{key}").body == b"v"
+        )
+        assert server.ask("POST", key, b"{}").status == 404
+        assert server.ask("DELETE", key).status == 204
+    assert server.ask("PUT", f"{prefix}/kv/r%61nge", b"v").status == 409
+    assert server.ask("POST", f"{prefix}/kv/range", b'{"key": "aw=="}').status == 200

@@ -5,6 +5,7 @@ from twisted.python.usage import UsageError
 
 from kvdb.node.settings import NO_HISTORY
 from kvdb.server.config.options import Options
+from tests.node.cluster import Cluster
 
 
 def settings_of(*words):
@@ -35,6 +36,19 @@ def test_history_is_a_number_or_a_time(text, revisions, seconds):
 def test_other_history_is_refused(text):
     with pytest.raises(UsageError, match="such as 30m"):
         settings_of(f"--history={text}")
+
+
+@pytest.mark.parametrize(("word", "compacted"), [("0", 0), ("none", 3)])
+def test_0_keeps_all_history_and_none_keeps_none(word, compacted):
+    options = Options()
+    options.parseOptions(["--history", word])
+    assert any("keeps all" in note for note in options.notes()) == (word == "0")
+    cluster = Cluster(1, history_revisions=options.settings().node.history_revisions)
+    node = cluster.leader()
+    for value in (b"1", b"2"):
+        cluster.put(node, b"k", value)
+    cluster.run(0.3)
+    assert node.store.compacted_revision == compacted
 
 
 def test_the_reported_version_is_three_numbers():
