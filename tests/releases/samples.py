@@ -644,10 +644,10 @@ def make(commit, directory):
         python_of(code, directory, "-c", INIT_BY_NAME, *line.split())
     with tarfile.open(SAMPLES / f"{commit}.tar.xz", "x:xz") as sample:
         for name in names:
-            sample.add(directory / name, name, filter=_without_the_machine)
+            sample.add(directory / name, name, filter=without_the_machine)
 
 
-def _without_the_machine(file):
+def without_the_machine(file):
     file.uid, file.gid, file.uname, file.gname = 0, 0, "", ""
     return None if Path(file.name).name.startswith("LOG") else file
 

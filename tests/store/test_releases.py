@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvdb.backup import file_format as backup
 from kvdb.common.key_range import one_key
 from kvdb.node.unreplicated import apply_now
-from kvdb.store import commands, releases, store, store_state, transaction
+from kvdb.store import commands, leases, releases, store, store_state, transaction
 from kvdb.store.access import account_change
 from kvdb.store.codecs.command_codec import CommandType, decode_command, encode_command
 from kvdb.store.commands import (
@@ -161,3 +161,24 @@ def test_a_member_that_starts_late_applies_as_the_others_did():
     for command in commands:
         apply_now(store, command, 1, 0)
     assert list(store.leases.by_id) == [1]
+
+
+def test_the_reserve_of_leases_begins_with_its_format(monkeypatch):
+    monkeypatch.setattr(leases, "MAX_LEASES", 1)
+    store = Store.open(MemoryEngines())
+    store.bootstrap(7, [Member(1, "http://a:1"), Member(2, "http://b:1")])
+    commands = GrantLease(1, 9), GrantLease(2, 9), releases.NEWEST, GrantLease(3, 9)
+    for command in commands:
+        apply_now(store, command, 1, 0)
+    assert list(store.leases.by_id) == [1, 3]
+
+
+def test_the_full_sweep_begins_with_its_format():
+    store = Store.open(MemoryEngines())
+    store.bootstrap(7, [Member(1, "http://a:1"), Member(2, "http://b:1")])
+    for command in Put(b"k", b"1"), Put(b"k", b"2"), Compact(3):
+        apply_now(store, command, 1, 0)
+    assert not store.compact_slice(100)
+    apply_now(store, releases.NEWEST, 1, 0)
+    assert not store.is_swept
+    assert not store.compact_slice(100)
