@@ -173,11 +173,9 @@ def retire(directory: Path, date: str) -> list[str]:
     renamed = label_copies(files, path, date)
     copies = [renamed.get(one, one) for one in copies]
     for copy in map(Path, copies):
-        # A copy in a store stays root's, or releases up to 0.5.0 would delete it.
-        if copy.parent != directory / "store":
-            owner = directory.stat()
-            for one in filter(Path.exists, (copy, *map(copy.joinpath, PARTS))):
-                os.chown(one, owner.st_uid, owner.st_gid, follow_symlinks=False)
+        owner = directory.stat()
+        for one in filter(Path.exists, (copy, *map(copy.joinpath, PARTS))):
+            os.chown(one, owner.st_uid, owner.st_gid, follow_symlinks=False)
     return copies
 
 

@@ -58,7 +58,7 @@ def read_accounts(reader: BoltReader) -> tuple[AccountTable, list[str]]:
             # hash is replaced by one that no password matches.
             unusable = bytes(SALT_BYTES), bytes(SCRYPT_BYTES)
             salt, hashed = split_bcrypt(user.password) or unusable
-            # These are the cheapest parameters that earlier releases accept.
+            # These are the cheapest parameters that a stored hash may have.
             secret = str(Hashed(10, 1, 1, salt, hashed)).encode()
             cost = bcrypt_cost(salt)
             if cost is None or cost > MAX_BCRYPT_COST:
