@@ -65,34 +65,32 @@ def write_owner(storage: Storage, owner: Owner, layout: int) -> None:
     storage.put(OWNER, _encode(owner, layout))
 
 
-def claim(storage: Storage, owner: Owner, layout: int = 1) -> None:
+def claim(storage: Storage, owner: Owner) -> None:
     """
     Make `owner` the owner of an empty `storage`, or check that it already is, and
     record its new members.
 
-    @param layout: the layout that the place gets if it is empty.
     @raise ForeignBackup: another cluster owns the place, or is claiming it.
     """
     if not owner.instances:
         raise StorageError("the cluster is still starting: try again in a moment")
-    known, layout = _read(storage, OWNER) or _claim_empty(storage, owner, layout)
+    known, layout = _read(storage, OWNER) or _claim_empty(storage, owner)
     if not known.is_same_cluster(owner):
         same = " with the same id" if known.cluster_id == owner.cluster_id else ""
         raise ForeignBackup(
             f"{storage.url} holds the backups of another cluster{same}"
             f" ({known.cluster_id:016x}): name an empty place.  Only a cluster that"
-            " was restored or recovered from that one may share it, once all its"
-            " members run release 0.4.0 or a later one"
+            " was restored or recovered from that one may share it"
         )
     if not owner.instances <= known.instances:
         merged = Owner(owner.cluster_id, known.instances | owner.instances)
         write_owner(storage, merged, layout)
 
 
-def _claim_empty(storage: Storage, owner: Owner, layout: int) -> tuple[Owner, int]:
+def _claim_empty(storage: Storage, owner: Owner) -> tuple[Owner, int]:
     """Claim a place that had no owner, and return its owner and layout afterwards."""
     own = f"{CLAIMS}/{owner.cluster_id:016x}-{min(owner.instances):016x}"
-    storage.put(own, _encode(owner, layout))
+    storage.put(own, _encode(owner, LAYOUT_FORMAT))
     rivals = [
         name
         for name, _ in storage.list(CLAIMS)
@@ -104,8 +102,8 @@ def _claim_empty(storage: Storage, owner: Owner, layout: int) -> tuple[Owner, in
     )
     known = _read(storage, OWNER)
     if known is None and not rivals and not has_backups:
-        write_owner(storage, owner, layout)
-        return owner, layout
+        write_owner(storage, owner, LAYOUT_FORMAT)
+        return owner, LAYOUT_FORMAT
     if known is not None and known[0].is_same_cluster(owner):
         return known
     storage.delete([own])

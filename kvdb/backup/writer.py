@@ -66,13 +66,11 @@ class Writer:
     Writes one cluster's backups to `storage`.  Call `claim` first.  All methods block,
     may be called from several threads, and raise `StorageError` if they fail.
 
-    @ivar marks_segments: whether each segment is preceded by a check of the owner, and
-        followed by `record_end`.  Otherwise it costs one request, and the caller calls
-        `is_alone` and `record_end` from time to time.
+    A segment costs one request, so the caller calls `is_alone` and `record_end` from
+    time to time.
     """
 
     storage: Storage
-    marks_segments: bool = True
     _owner: Owner | None = field(default=None, init=False)
     # The newest object that can be restored, and what the marker is known to name.
     _end: Full | Segment | None = field(default=None, init=False)
@@ -169,36 +167,34 @@ class Writer:
         entries: Sequence[Entry],
         revision: int | None,
         now_ms: int,
-        parent: str = "",
+        parent: str,
     ) -> str:
         """
         Store consecutive committed entries, which continue or overlap the backup, and
         return the link after them.
 
         @param revision: the store's revision after the last entry; None if unknown.
-        @param parent: the link before the first entry; empty for layout 1.
+        @param parent: the link before the first entry.
         """
         # A proposer's clock may be ahead, but no entry is newer than its upload.
         time_ms = min(max(map(entry_time_ms, entries)) or now_ms, now_ms)
         last, first = entries[-1].index, entries[0].index
-        link = parent and next_link(parent, entries)
+        link = next_link(parent, entries)
         segment = Segment(last, first, revision or 0, time_ms, 0, parent, link)
-        owner = self._check_owner() if self.marks_segments else self._owner
+        owner = self._owner
         assert owner is not None, "the storage was not claimed"
         data = encode_segment(owner.cluster_id, segment, entries)
         self.storage.put(segment.name, data)
         if chain_of(link) == self._chain:
             self._note_written(segment)
-        if self.marks_segments:
-            self.record_end()
         return link
 
-    def put_full(self, pieces: Iterable[bytes], link: str = "") -> BackupHeader:
+    def put_full(self, pieces: Iterable[bytes], link: str) -> BackupHeader:
         """
         Store a full backup, given as the pieces of a backup file, and return its
         header.  If `pieces` raises an exception, nothing is stored.
 
-        @param link: the link at its applied index; empty for layout 1.
+        @param link: the link at its applied index.
         """
         reader = BackupReader()
         checked = _checked(reader, pieces, "the full backup was not stored")

@@ -2,6 +2,7 @@
 
 from attrs import evolve
 
+from kvdb.backup.link import first_link, new_chain, next_link
 from kvdb.backup.owner import Owner
 from kvdb.backup.writer import Writer
 from kvdb.node.backup.online import Backups
@@ -36,6 +37,12 @@ class Shipped:
         self.log = []
         self.unshipped = 0
         self.now_ms = START_MS
+        self.links = {}  # by index
+        self.begin_chain()
+
+    def begin_chain(self):
+        index = self.store.applied_index
+        self.links[index] = first_link(new_chain(index), None)
 
     def write(self, *commands, skew_ms=0):
         self.now_ms += HOUR_MS
@@ -46,11 +53,14 @@ class Shipped:
     def append(self, entry):
         apply_entry(self.store, entry)
         self.log.append(entry)
+        self.links[entry.index] = next_link(self.links[entry.index - 1], [entry])
 
     def segment(self, overlap=0, knows_revision=True):
         entries = self.log[max(self.unshipped - overlap, 0) :]
         revision = self.store.revision if knows_revision else None
-        self.writer.put_segment(entries, revision, self.now_ms)
+        parent = self.links[entries[0].index - 1]
+        self.writer.put_segment(entries, revision, self.now_ms, parent)
+        self.writer.record_end()
         self.unshipped = len(self.log)
 
     def puts(self, count):
@@ -64,13 +74,14 @@ class Shipped:
         self.write(Put(b"/lost", b"1"))
         self.write(Put(b"/lost", b"2"))
         self.unshipped = len(self.log)
+        self.begin_chain()
         self.full()
 
     def pieces(self):
         return Backups(self.store, lambda: self.now_ms / 1000).open_backup().pieces
 
     def full(self):
-        self.writer.put_full(self.pieces())
+        self.writer.put_full(self.pieces(), self.links[self.store.applied_index])
 
 
 def one_by_one(store, entry, commands):

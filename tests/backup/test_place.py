@@ -16,7 +16,6 @@ from kvdb.store.commands import Put
 from tests.backup.memory import MemoryStorage
 from tests.backup.shipped import OWNER, Shipped, restored, state_of
 
-UPGRADED = Claimant(is_upgraded=True)
 START = first_link("0000000a", None)
 
 
@@ -24,7 +23,7 @@ def back_up(storage, cluster_id, origin=None, instance=1):
     """Claim `storage`, and put the name of a full backup into the history."""
     place = Place(storage, VolatileNotes(origin))
     owner = Owner(cluster_id, frozenset({instance}))
-    name = place.claim(owner, UPGRADED).history
+    name = place.claim(owner, Claimant()).history
     full = Full(1, cluster_id * 100, cluster_id, link=START)
     place.writer.storage.put(full.name, b"")
     return name
@@ -68,7 +67,7 @@ def test_overlapping_segments_of_a_deposed_leader_are_no_fork():
 def test_pruning_and_gaps_list_only_what_is_removed():
     storage = MemoryStorage()
     place = Place(storage)
-    place.claim(OWNER, UPGRADED)
+    place.claim(OWNER, Claimant())
     for index in range(1, 8000):
         one = Segment(index, index, index, index, 0, START, START)
         place.writer.storage.put(one.name, b"")

@@ -12,6 +12,7 @@ from kvdb.backup.owner import ForeignBackup, Owner, claim, read_owner
 from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.backup.storage.interface import StorageError
 from kvdb.backup.writer import Writer
+from tests.backup.layout_1 import rewrite_in_layout_1
 from tests.backup.shipped import HOUR_MS, OWNER, START_MS, Shipped, restored
 
 TWIN = evolve(OWNER, instances=frozenset({21}))
@@ -93,7 +94,7 @@ def test_a_place_that_was_given_away_is_not_written(tmp_path):
     cluster = Shipped(DirectoryStorage(str(tmp_path / "a")))
     (tmp_path / "a").rename(tmp_path / "b")
     claim(cluster.storage, TWIN)
-    for write in cluster.full, lambda: cluster.puts(1):
+    for write in cluster.full, lambda: cluster.writer.prune(0):
         with pytest.raises(ForeignBackup):
             write()
 
@@ -133,10 +134,24 @@ def test_the_stored_entry_at_an_index(tmp_path):
     assert cluster.writer.entry_at(last.index) is None
 
 
+@pytest.mark.parametrize("is_layout_1", [False, True])
+def test_every_period_is_restored_and_its_gap_counted(tmp_path, is_layout_1):
+    cluster = three_chains(tmp_path)
+    cluster.gap()
+    cluster.puts(2)
+    if is_layout_1:
+        rewrite_in_layout_1(cluster.storage)
+    assert cluster.writer.gaps() == 1
+    for revision in (*range(1, 11), 12, 13, 14):
+        assert restored(cluster.storage, revision)[0] == revision
+    with pytest.raises(BadBackup):
+        restored(cluster.storage, 11)
+
+
 def test_a_truncated_full_backup_is_not_stored(tmp_path):
     cluster = Shipped(DirectoryStorage(str(tmp_path)))
     with pytest.raises(StorageError, match="truncated"):
-        cluster.writer.put_full(islice(cluster.pieces(), 2))
+        cluster.writer.put_full(islice(cluster.pieces(), 2), cluster.links[1])
     assert cluster.writer.position() is None
 
 

@@ -35,6 +35,7 @@ class Mutant:
 _CONNECTIONS: Final = "tests/client/connections"
 _CONTRACT: Final = "tests/contract"
 _CONTACT: Final = "tests/node/health/test_contact.py"
+_OLD_RULES: Final = "tests/releases/test_samples.py::TestOldRules"
 _PERMITS: Final = "tests/rights/test_permits.py"
 _STORED_PERMITS: Final = "tests/store/access/test_permit.py"
 _REJOINS: Final = "tests/simulation/test_rejoins.py"
@@ -43,6 +44,70 @@ _LINK_ROOM: Final = "tests/node/writes/test_link_room.py"
 _REMEMBERED: Final = "tests/access/test_remembered_tokens.py"
 
 MUTANTS: Final = (
+    # The rules by which entries of old formats are applied.
+    Mutant(
+        "old rules: compares have today's limit",
+        "store/transactor.py",
+        "if version >= LONG_COMPARES else",
+        "if True else",
+        tests=_OLD_RULES,
+    ),
+    Mutant(
+        "old rules: deletions have today's limit",
+        "store/transactor.py",
+        "    if version >= LARGE_CHANGES:\n",
+        "    if True:\n",
+        tests=_OLD_RULES,
+    ),
+    Mutant(
+        "old rules: puts have today's limit",
+        "store/transactor.py",
+        "if version >= LARGE_CHANGES else",
+        "if True else",
+        tests=_OLD_RULES,
+    ),
+    Mutant(
+        "old rules: an expiry is marked",
+        "store/transactor.py",
+        "version >= EXPIRY_MARKS and",
+        "True and",
+        tests=_OLD_RULES,
+    ),
+    Mutant(
+        "old rules: an alarm stops grants",
+        "store/store.py",
+        " and self.known_version >= ALARM_STOPS_GRANTS",
+        "",
+        tests=_OLD_RULES,
+    ),
+    Mutant(
+        "old rules: a compaction is not clamped",
+        "store/store.py",
+        "self.known_version < STRICT_COMPACTION",
+        "False",
+        tests="tests/store/test_releases.py",
+    ),
+    Mutant(
+        "old rules: grants use the reserve",
+        "store/store.py",
+        "self.known_version >= LEASE_RESERVE",
+        "True",
+        tests="tests/store/test_releases.py",
+    ),
+    Mutant(
+        "old rules: the sweep is full",
+        "store/store.py",
+        " and self.format_version >= FULL_SWEEP_FORMAT:",
+        ":",
+        tests="tests/store/test_releases.py",
+    ),
+    Mutant(
+        "old rules: a change that names nobody as reached is refused",
+        "store/membership/member_rules.py",
+        "    if judged is None:\n        return None\n",
+        "    if judged is None:\n        return _refused(Reason.TOO_FEW_REACHED)\n",
+        tests="tests/store/membership/test_member_rules.py",
+    ),
     # Permits.
     Mutant(
         "permits: a lagging member refuses a transaction by stale rules",
@@ -2350,6 +2415,13 @@ MUTANTS: Final = (
         "is_own = found.end is None or await self._is_own(found.end)",
         "is_own = True",
         seed=165,
+    ),
+    Mutant(
+        "a member that can still go back changes the place of the backup",
+        "node/backup/shipper.py",
+        "self.store.known_version >= MIN_VERSION and ",
+        "",
+        tests="tests/node/backup/test_histories.py -k untouched",
     ),
     Mutant(
         "a backup that has vanished is begun again in silence",

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
-from typing import BinaryIO
+from typing import BinaryIO, Final
 
 from kvdb.backup.link import SAVED_CHAIN, first_link
 from kvdb.backup.names import Full
-from kvdb.backup.owner import Owner
+from kvdb.backup.owner import Owner, read_layout
 from kvdb.backup.place import Claimant, Place
 from kvdb.backup.recipients import is_encrypted
 from kvdb.backup.storage.encrypted import EncryptedStorage
@@ -16,6 +16,9 @@ from kvdb.backup.storage.interface import Storage, StorageError
 from kvdb.offline.backups.archive import ARCHIVE_READ_BYTES, verify
 from kvdb.offline.directory import Progress
 from kvdb.offline.sources import Source
+
+LAYOUT_2_STORE_FORMAT: Final = 5
+"""The first store format which proves that a cluster knows layout 2 of a place."""
 
 
 def upload(
@@ -49,7 +52,13 @@ def upload(
     file.seek(0)
     contents = verify(Source("the backup", file, b"", None), check_stop)
     owner = Owner.of(contents.header.cluster_id, contents.members)
-    # Only the leader knows whether all members can continue a place of layout 2.
+    # The claim raises the layout, which would end the continuous backup of a cluster
+    # that knows only layout 1.
+    if contents.store_format < LAYOUT_2_STORE_FORMAT and read_layout(storage) == 1:
+        raise StorageError(
+            "nothing was stored, because the cluster may be too old to use"
+            f" {storage.url} afterwards: save to a file, or upgrade the cluster first"
+        )
     place = Place(storage)
     claim = place.claim(owner, Claimant(random_bits=int(contents.sha256[:4], 16)))
     if not claim.is_certain:
@@ -62,7 +71,7 @@ def upload(
             f"nothing was stored, because the backup in {place.writer.storage.url} is"
             " encrypted: give its public key with --recipient"
         )
-    link = first_link(SAVED_CHAIN, None) if claim.history else ""
+    link = first_link(SAVED_CHAIN, None)
     header = place.writer.put_full(pieces(), link)
     index, revision = header.applied_index, header.revision
     if stored_in is not None:

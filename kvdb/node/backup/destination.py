@@ -36,8 +36,9 @@ class ChainEnd:
     @ivar full_index: the applied index of the chain's full backup.
     @ivar full_time_ms: when that full backup was started, in milliseconds since 1970.
     @ivar needs_full: whether an object is missing, so that the chain cannot continue.
-    @ivar last_entry: the entry at `index`; only in layout 1, and if a segment has it.
-    @ivar link: the link at `index` (`kvdb.backup.link`); empty in layout 1.
+    @ivar last_entry: the entry at `index`; only if a segment of layout 1 has it.
+    @ivar link: the link at `index` (`kvdb.backup.link`); empty after an object of
+        layout 1.
     @ivar is_forked: whether two copies of the cluster have continued the full backup.
     """
 
@@ -61,7 +62,7 @@ class Claimed:
     """
 
     end: ChainEnd | None
-    history: str = ""
+    history: str
     is_certain: bool = True
     notice: str = ""
     recipients_index: int = 0
@@ -98,7 +99,7 @@ class BackupDestination(Protocol):
         Store consecutive committed entries.  The result is the link after them.
 
         @param revision: the store's revision after the last entry; None if unknown.
-        @param parent: the link before them; empty in layout 1.
+        @param parent: the link before them.
         """
 
     def put_full(

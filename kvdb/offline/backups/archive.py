@@ -69,6 +69,7 @@ class Contents:
     @ivar size: the size of the file, in bytes.
     @ivar sha256: the checksum at the end of the file, which identifies the backup.
     @ivar digest: the SHA-256 of all keys with their values and revisions.
+    @ivar store_format: the format of the store in it.
     """
 
     header: BackupHeader
@@ -78,6 +79,7 @@ class Contents:
     size: int
     sha256: str
     digest: str
+    store_format: int
 
 
 @define(slots=True, eq=False)
@@ -141,9 +143,10 @@ class _BackupState:
         learners = self.learners
         return [evolve(one, learner=one.id in learners) for one in self.members]
 
-    def check(self, header: BackupHeader, snapshot: SnapshotReader) -> None:
+    def check(self, header: BackupHeader, snapshot: SnapshotReader) -> int:
         """
-        Check that the snapshot and the store in a backup match the backup's header.
+        Check that the snapshot and the store in a backup match the backup's header, and
+        return the store's format.
 
         @raise BadBackup: the contents differ from the header.
         @raise StoreFormatError: a later release wrote the store.
@@ -168,6 +171,7 @@ class _BackupState:
                     f"the header of the backup has {what} {in_header}, but its contents"
                     f" {what} {in_contents}"
                 )
+        return store.format_version
 
 
 def verify(path: str | Source, progress: Progress) -> Contents:
@@ -227,7 +231,7 @@ def read_contents(
     header = reader.finish()
     if not snapshot.whole:
         raise BadBackup("the snapshot in the backup is truncated")
-    state.check(header, snapshot)
+    store_format = state.check(header, snapshot)
     return Contents(
         header,
         digest.keys,
@@ -236,6 +240,7 @@ def read_contents(
         reader.size,
         reader.digest,
         digest.text(),
+        store_format,
     )
 
 

@@ -5,12 +5,15 @@ import threading
 
 import pytest
 
-from kvdb.backup.catalog import list_fulls
 from kvdb.backup.file_format import BadBackup
+from kvdb.backup.histories import read_histories
+from kvdb.backup.owner import read_layout
 from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.backup.storage.interface import StorageError
 from kvdb.cli.files.snapshot_upload import upload
-from kvdb.store.commands import RegisterInstance
+from kvdb.store.commands import Put, RegisterInstance
+from kvdb.store.releases import NEWEST
+from tests.backup.layout_1 import rewrite_in_layout_1
 from tests.backup.shipped import Shipped, restored, state_of
 
 
@@ -35,11 +38,30 @@ def test_an_uploaded_backup_can_be_restored(cluster, storage):
     assert restored(storage) == state_of(cluster.store)
 
 
+def test_a_place_keeps_layout_1_while_its_cluster_may_need_it(cluster):
+    def save():
+        file = io.BytesIO(b"".join(cluster.pieces()))
+        upload(file, cluster.storage, lambda done: None, threading.Event())
+
+    cluster.full()
+    rewrite_in_layout_1(cluster.storage)
+    before = state_of(cluster.store)
+    with pytest.raises(StorageError, match="save to a file"):
+        save()
+    assert read_layout(cluster.storage) == 1
+    cluster.write(NEWEST)
+    cluster.write(Put(b"/new", b"v"))
+    save()
+    assert read_layout(cluster.storage) == 2
+    assert restored(cluster.storage, before[0]) == before
+    assert restored(cluster.storage) == state_of(cluster.store)
+
+
 def test_a_truncated_backup_is_not_stored(cluster, storage):
     file = io.BytesIO(b"".join(cluster.pieces())[:-1])
     with pytest.raises(BadBackup):
         upload(file, storage, lambda done: None, threading.Event())
-    assert not list_fulls(storage)
+    assert not any(one.fulls for one in read_histories(storage))
 
 
 def test_an_interrupted_upload_stores_nothing(cluster, storage):
@@ -47,4 +69,4 @@ def test_an_interrupted_upload_stores_nothing(cluster, storage):
     stop.set()
     with pytest.raises(StorageError, match="interrupted"):
         upload(file, storage, lambda done: None, stop)
-    assert not list_fulls(storage)
+    assert not any(one.fulls for one in read_histories(storage))

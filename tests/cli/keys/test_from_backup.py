@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvdb.backup.link import first_link, new_chain
 from kvdb.backup.owner import Owner
 from kvdb.backup.storage.directory import DirectoryStorage
 from kvdb.backup.writer import Writer
@@ -88,7 +89,7 @@ def stopped(tmp_path, shell):
     writer = Writer(DirectoryStorage(str(tmp_path / "stopped")))
     writer.claim(Owner(shell.cluster.store.cluster_id, frozenset({1})))
     backups = Backups(shell.cluster.store, shell.cluster.reactor.seconds)
-    writer.put_full(backups.open_backup().pieces)
+    writer.put_full(backups.open_backup().pieces, first_link(new_chain(1), None))
     shell.cluster.advance(10)
     return writer.storage.url
 

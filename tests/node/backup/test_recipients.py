@@ -138,7 +138,7 @@ def test_a_restored_cluster_without_the_key_is_warned_of(old):
     cluster = BackedUp(key=old)
     cluster.back_up()
     place = Place(cluster.place, VolatileNotes(cluster.leader().store.cluster_id))
-    claimant = Claimant(is_upgraded=True, recipients=())
+    claimant = Claimant(recipients=())
     assert "UNENCRYPTED" in place.claim(Owner(7, frozenset({7})), claimant).notice
 
 

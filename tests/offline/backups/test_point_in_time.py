@@ -26,6 +26,7 @@ from kvdb.store.commands import (
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.store import Store
 from kvdb.store.transaction import DeleteKeys, PutKey, Transaction
+from tests.backup.layout_1 import rewrite_in_layout_1
 from tests.backup.shipped import (
     HOUR_MS,
     START_MS,
@@ -252,12 +253,13 @@ def test_verify_compares_the_replay_with_full_backups(storage, cluster):
     assert "has other keys than the segments" in problem
 
 
-def test_segments_of_a_copy_of_the_cluster_are_not_mixed_in(tmp_path, storage, cluster):
+def test_segments_of_a_copy_are_not_mixed_in_without_links(tmp_path, storage, cluster):
     copy = Shipped(DirectoryStorage(str(tmp_path / "copy")))
     while copy.store.applied_index < cluster.store.applied_index:
         copy.write(Put(b"/a", b"1"), Put(b"/b", b"2"))
     copy.writer, copy.unshipped = cluster.writer, len(copy.log)
     copy.puts(2)
+    rewrite_in_layout_1(storage)
     with pytest.raises(BadBackup, match=r"does not continue.* --revision 9$"):
         restored(storage)
     assert restored(storage, 9) == state_of(cluster.store)
