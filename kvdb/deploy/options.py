@@ -16,7 +16,14 @@ from attrs import evolve, frozen
 from kvdb.common.toml_text import parse_toml
 from kvdb.deploy import templates
 from kvdb.deploy.errors import DeployError
-from kvdb.deploy.record import Machine, Record, parse_options, toml_lines, toml_value
+from kvdb.deploy.record import (
+    Machine,
+    Record,
+    parse_options,
+    toml_lines,
+    toml_value,
+    with_current_names,
+)
 from kvdb.deploy.stamps import stamp_of
 from kvdb.deploy.templates import INSTALLED_PATHS, option_fingerprint
 
@@ -60,19 +67,24 @@ def read_options(text: str, place: str) -> dict[str, Any]:
     """
     try:
         options = parse_options(parse_toml(_FITTED_LINES.sub("", text)))
+        if "host" in options:
+            # `install` has added its lines beside `host`, and they decide where the
+            # member listens.  Beside `listen-host` it adds none, so they must be kept
+            # as options, or the other members could no longer reach this one.
+            options = parse_options(parse_toml(text))
     except ValueError as error:
         raise DeployError(f"{place} is invalid: {error}") from None
     names = {path: name for name, path in INSTALLED_PATHS.items()}
     return {
         name: names.get(value, value) if isinstance(value, str) else value
-        for name, value in options.items()
+        for name, value in with_current_names(options).items()
     }
 
 
 def _written(text: str, assumed: Mapping[str, Any]) -> dict[str, str]:
     """Return the fingerprints of the options as they were written, by name."""
     words = (word.partition(":") for word in stamp_of(text))
-    return {name: mark for name, _, mark in words} or {
+    return with_current_names({name: mark for name, _, mark in words}) or {
         name: option_fingerprint(value) for name, value in assumed.items()
     }
 

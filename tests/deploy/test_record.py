@@ -4,9 +4,11 @@ import re
 import tarfile
 
 import pytest
+from attrs import evolve
 
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.record import RECORD_FORMAT, read_record, read_toml, record_text
+from kvdb.deploy.templates import member_options
 from tests.releases.samples import HOSTS, SAMPLES, WITH_ADMINISTRATOR
 
 
@@ -33,9 +35,39 @@ def test_an_unknown_format_is_refused(tmp_path, number, reason):
         read_record(path)
 
 
+@pytest.mark.parametrize(
+    ("top", "shared", "own", "addresses"),
+    [
+        ("", {"host": "a"}, {}, ["a", "a"]),
+        ("", {}, {"host": "a"}, ["a", None]),
+        ("", {"host": "a"}, {"host": "b"}, ["b", "a"]),
+        ("", {"host": "a"}, {"host": False}, [None, "a"]),
+        ("", {"host": "a"}, {"listen-host": "b"}, ["b", "a"]),
+        ("", {"host": "a", "listen-host": "b"}, {}, ["b", "b"]),
+        ("", {"host": "a", "listen-host": "b"}, {"listen-host": False}, ["a", "b"]),
+        ("", {"listen-host": "a"}, {"host": "b"}, ["a", "a"]),
+        ("a", {"host": "b"}, {"host": "c"}, ["a", "a"]),
+        ("a", {"host": "b", "listen-host": False}, {}, ["b", "b"]),
+    ],
+)
+def test_host_becomes_listen_host_and_no_member_moves(
+    tmp_path, record, top, shared, own, addresses
+):
+    path, dropped = tmp_path / "cluster.toml", {"log-namespaces": "0.1.0"}
+    machines = [evolve(record.machines[0], options=own | dropped), record.machines[1]]
+    stored = evolve(
+        record, listen_host=top, options=shared | dropped, machines=machines
+    )
+    path.write_text(record_text(stored))
+    read = read_record(path)
+    members = [member_options(read, one) for one in read.machines]
+    assert [one.get("listen-host") for one in members] == addresses
+    assert not any({"host", "log-namespaces"} & one.keys() for one in members)
+
+
 def test_the_nightly_backup_is_in_the_file_only_while_it_is_on(tmp_path, record):
     path, text = tmp_path / "cluster.toml", record_text(record)
-    assert "nightly" not in text  # which kvdbctl 0.6.0 would refuse
+    assert "nightly" not in text
     path.write_text(f"nightly-backup = true\n{text}")
     path.write_text(record_text(read_record(path)))
     assert read_record(path).nightly_backup
@@ -53,7 +85,7 @@ def test_a_misplaced_nightly_backup_is_explained(tmp_path, record, table):
 
 def test_keep_release_is_in_the_file_only_where_it_is_set(tmp_path, record):
     path, text = tmp_path / "cluster.toml", record_text(record)
-    assert "keep-release" not in text  # which kvdbctl 0.10.0 would refuse
+    assert "keep-release" not in text
     path.write_text(f"{text}keep-release = true\n")
     assert record_text(read_record(path)) == path.read_text()
 

@@ -97,8 +97,7 @@ class Members(Probe):
             a replica only once it knows the releases of its members.
         @raise NoAnswer: the member on `host` does not add it.
         """
-        # Earlier releases refuse the parameter, but would ignore a field of the body.
-        path = "/_/members?learner=true" if machine.replica else "/_/members"
+        fields = {"url": machine.peer_url, "learner": machine.replica}
         deadline = time.monotonic() + wait
         while True:
             try:
@@ -108,7 +107,7 @@ class Members(Probe):
                     if [one.host for one in found] == [machine.host]:
                         return int(member["id"])
                 member_id = int(status["free_member_id"])
-                self._call(host, path, {"id": member_id, "url": machine.peer_url})
+                self._call(host, "/_/members", {"id": member_id, **fields})
             except NoAnswer:
                 if time.monotonic() >= deadline:
                     raise

@@ -327,3 +327,20 @@ def set_options(site, **options):
 
 def releases(site):
     return [release for release, _ in site.running()]
+
+
+def rename_release(site, version, hosts=None):
+    """Make the builds on `hosts`, by default on all machines, those of `version`."""
+    old = site.admin().record.release
+    new = f"{version}-{old.partition('-')[2]}"
+    for machine in map(site.machines.get, hosts or site.machines):
+        build = machine.root / "opt/kvdb/releases" / old
+        build.rename(build.with_name(new))
+        for unit in machine.unit.parent.glob("kvdb*"):
+            unit.write_text(unit.read_text().replace(old, new))
+
+
+def contents(site):
+    """Return all files of the machines and of the cluster's directory, by path."""
+    paths = (*site.path.glob("*/**/*"), *site.admin_path.parent.rglob("*"))
+    return {one: one.read_bytes() for one in paths if one.is_file()}

@@ -43,11 +43,11 @@ def install(tmp_path, monkeypatch):
 
 def test_the_name_of_the_release_does_not_depend_on_the_installer(install, tmp_path):
     install("first", ["INSTALLER", "REQUESTED"])
-    by_pip = read_source(INSTALLED, tmp_path).release_names()
+    by_pip = read_source(INSTALLED, tmp_path).release_name()
     install("first", ["INSTALLER", "uv_cache.json", "direct_url.json"], reversed)
-    assert read_source(INSTALLED, tmp_path).release_names() == by_pip
+    assert read_source(INSTALLED, tmp_path).release_name() == by_pip
     install("second")
-    assert read_source(INSTALLED, tmp_path).release_names() != by_pip
+    assert read_source(INSTALLED, tmp_path).release_name() != by_pip
 
 
 def test_a_compiled_installation_keeps_its_tags(install, tmp_path):

@@ -35,8 +35,6 @@ pytestmark = pytest.mark.slow
 class Machine(simulated.Machine):
     """A machine whose member belongs to the cluster that its data names."""
 
-    has_dry_run = True
-
     @property
     def state(self):
         path = self.data / "log/state"
@@ -67,7 +65,7 @@ class Machine(simulated.Machine):
 
     def respond(self, url, fields):
         if url.startswith("/_/members") and fields:
-            kind = "replicas" if url.endswith("?learner=true") else "voters"
+            kind = "replicas" if fields["learner"] else "voters"
             for one in self.peers():
                 one.store(one.state | {kind: [*one.state.get(kind, []), fields["url"]]})
         body = json.loads(super().respond(url, fields)[1])
@@ -96,8 +94,6 @@ class Machine(simulated.Machine):
     def capture(self, command, variables):
         """Stands in for the offline commands."""
         words = dict(one.partition("=")[::2] for one in command)
-        if "--help" in words:
-            return 0, "--dry-run", ""
         if "list" in words:
             return 1, "", json.dumps({"error": "it is no continuous backup"})
         if "verify" in words:
@@ -120,14 +116,10 @@ class Machine(simulated.Machine):
                 self.state | {"cluster_id": f"recovered on {self.host}"},
                 words["--to"],
             )
-        elif "--dry-run" in words and not self.has_dry_run:
-            return 2, "", json.dumps({"error": "No such option"})
-        elif "--dry-run" in words:
-            return 0, json.dumps(self.state | {"is_damaged": False, "warnings": []}), ""
         else:
-            said = "revision" if self.has_dry_run else "known to be committed is"
-            note = f"{said} {self.state['revision']}"
-            return 1, "", json.dumps({"note": note})
+            assert "--dry-run" in words
+            found = {"is_damaged": False, "warnings": [], "instances": {}}
+            return 0, json.dumps(found | self.state), ""
         state["revision"] += int(words.get("--revision-step", REVISION_STEP))
         state |= {"voters": words["--cluster"].split(","), "replicas": []}
         self.store(state, target)
@@ -146,9 +138,9 @@ def site(site):
     return site
 
 
-def prepared(site, kind, *arguments):
+def prepared(site, kind, *arguments, **chosen):
     remotes = {m.host: site.connect(m.host) for m in site.admin().record.machines}
-    choices = Choices(source=site.admin().record.source, wait=0)
+    choices = Choices(**{"source": site.admin().record.source, "wait": 0, **chosen})
     return kind(site.admin(), remotes, choices, site.step, *arguments)
 
 
@@ -372,12 +364,8 @@ def test_a_resumed_recovery_plans_no_restart_of_the_recovered_member(site, monke
     assert site.restarts == list(HOSTS[:2])
 
 
-@pytest.mark.parametrize("has_dry_run", [True, False])
-def test_a_restore_passes_the_revision_of_a_survivor_and_retires_lost_users(
-    site, has_dry_run
-):
+def test_a_restore_passes_the_revision_of_a_survivor_and_retires_lost_users(site):
     *lost, survivor = site.machines.values()
-    survivor.has_dry_run = has_dry_run
     before = set(needed_users(site.admin().record))
     survivor.running = None
     survivor.store(survivor.state | {"revision": 7 * REVISION_STEP})
@@ -387,6 +375,29 @@ def test_a_restore_passes_the_revision_of_a_survivor_and_retires_lost_users(
     assert served(site, "revision") == [8 * REVISION_STEP] * 3
     assert site.users == {"root", *needed_users(site.admin().record)}
     assert len(site.users & before) == 1
+
+
+@pytest.mark.parametrize(("kind", "keys"), [(Restore, 3), (Recovery, 5)])
+def test_a_cluster_before_0_11_0_is_refounded_with_a_later_release(site, kind, keys):
+    simulated.rename_release(site, "0.10.0")
+    path = site.path / "backup"
+    path.write_text(json.dumps(SAVED))
+    arguments = [Backup(place=str(path))]
+    if kind is Recovery:
+        arguments = [HOSTS[1:], lambda _: False]
+        for host in HOSTS[1:]:
+            site.machines[host].running = None
+    before = simulated.contents(site)
+    with pytest.raises(DeployError, match=r"would run kvdb 0\.10\.0.*--source"):
+        prepared(site, kind, *arguments).plan()
+    assert simulated.contents(site) == before
+    run = prepared(site, kind, *arguments, is_source_named=True)
+    run.plan()
+    if kind is Restore:
+        run.compare(may_prepare=True)
+    run.execute(allow_outage=False)
+    assert served(site, "keys") == [keys] * 3
+    assert not any("/0.10.0-" in m.unit.read_text() for m in site.machines.values())
 
 
 def test_a_recovery_is_interrupted_and_brings_back_what_responds(site):

@@ -34,7 +34,7 @@ def test_a_new_machine_gets_the_release_of_the_others_without_a_source(site, is_
     if is_kept:
         for path in site.path.glob("*/opt/kvdb/releases/*/lib"):
             shutil.rmtree(path)
-    else:  # as kvdb 0.4.0 left the directory
+    else:
         shutil.rmtree(admin.path / "releases")
         admin.change(evolve(admin.record, release=""))
     machine.reinstall()
@@ -192,16 +192,15 @@ def test_a_token_is_kept_out_of_the_record(site, login):
     assert "SECRET" not in with_login("git+https://other.invalid/k", site.admin_path)
 
 
-def test_a_recorded_token_stays_until_another_is_given(site):
-    old, new = (f"git+https://{token}@git.invalid/k" for token in ("OLD", "NEW"))
+def test_a_token_that_was_written_into_the_record_is_moved_out(site):
+    old, public = "git+https://OLD@git.invalid/k", "git+https://git.invalid/k"
     admin = site.admin()
     admin.change(evolve(admin.record, source=old))
     [warning, _no_backup] = site.rollout(source=old, no_upgrade=True).plan().notes
     assert "has a token" in warning and "OLD" not in warning
     site.apply(source=old, no_upgrade=True)
-    assert site.admin().record.source == old
-    site.apply(source=new, no_upgrade=True)
-    assert site.admin().record.source == "git+https://git.invalid/k"
+    assert site.admin().record.source == public
+    assert with_login(public, site.admin_path) == old
 
 
 @pytest.mark.parametrize(

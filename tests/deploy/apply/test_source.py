@@ -51,11 +51,11 @@ def test_only_the_sources_of_a_checkout_name_the_release(checkout):
         "sources/pyproject.toml",
         "sources/kvdb/common/version.py",
     }
-    # As kvdb 0.4.0 named it without extras, and with s3.
-    assert source.release_names()[::2] == ["1.2.3-5c4b1c928c50", "1.2.3-1fac1d981b91"]
+    # Under another name, the release that the machines have would be an upgrade.
+    assert source.release_name() == "1.2.3-5c4b1c928c50"
     (checkout / "kvdb/new.py").touch()
     changed = read_source(str(checkout), checkout)
-    assert not {*changed.release_names()} & {*source.release_names()}
+    assert changed.release_name() != source.release_name()
 
 
 @pytest.mark.slow
