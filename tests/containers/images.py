@@ -9,16 +9,13 @@ import re
 import shutil
 
 from tests.containers.engine import DIRECTORY, podman
-from tests.machines.supplies import check_out, download_wheels, make_once, run
+from tests.machines.supplies import RELEASE, check_out, download_wheels, make_once, run
 from tests.support import ROOT
 
 SUITE, PYTHON = "trixie", "3.13"
 PACKAGES = "python3,python3-venv,python-is-python3,libstdc++6"
 BASE = f"docker.io/library/python:{PYTHON}-slim"
 CURRENT, RELEASED = "localhost/kvdb:current", "localhost/kvdb:released"
-
-RELEASE = "67e655b"
-"""The commit of kvdb 0.5.0."""
 
 RELEASED_TREE = DIRECTORY / RELEASE
 _DEBIAN = DIRECTORY / f"root-{SUITE}"

@@ -116,10 +116,6 @@ def main(words):
         case ["set", "image", "statefulset/kvdb", setting]:
             with _editing() as (_, container):
                 container["image"] = setting.removeprefix(f"{container['name']}=")
-        case ["set", "env", "statefulset/kvdb", setting]:
-            name, value = setting.split("=")
-            with _editing() as (_, container):
-                container["env"].append({"name": name, "value": value})
         case ["rollout", "status", "statefulset/kvdb", *limit] if limit[:-1] in (
             [],
             ["--timeout"],

@@ -59,7 +59,7 @@ def kubernetes(site):
 
 
 def old_compose(site):
-    """The volumes of the compose.yaml of 0.5.0 serve the current one."""
+    """The volumes of the compose.yaml of 0.12.0 serve the current one."""
     images.use_checkout(images.RELEASED_TREE, images.RELEASED, CHECKOUT)
     site.type(*guide("Run in containers"))
     with site.step("the current checkout"):
@@ -69,13 +69,12 @@ def old_compose(site):
 
 
 def old_kubernetes(site):
-    """The ConfigMap and the volumes of 0.5.0 serve the current image and manifest."""
+    """The ConfigMap and the volumes of 0.12.0 serve the current image and manifest."""
     images.use_checkout(images.RELEASED_TREE, images.RELEASED, CHECKOUT)
     site.type(*guide("Run without TLS or accounts"))
     upgrade, _ = guide("Upgrade the pods")
     with site.step("the current image with the old ConfigMap"):
         site.type(upgrade.replace("REGISTRY/kvdb:NEW", images.CURRENT))
-        site.type(f"kubectl set env statefulset/kvdb KVDB_REJOIN=true; {_ROLLOUT}")
     _lose_pod_volume(site)
     with site.step("the current manifest"):
         images.use_checkout(ROOT, images.CURRENT, CHECKOUT)

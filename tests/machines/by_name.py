@@ -16,7 +16,9 @@ from tests.machines.steps import (
 )
 from tests.machines.supplies import FILES, NEXT_VERSION
 
+# The installed kvdb may have the wanted version, and pip would then keep it.
 INSTALL = f"""
+/opt/kvdb/bin/pip uninstall --yes kvdb-raft
 python3 -m http.server --bind 127.0.0.1 --directory {FILES}/index 8080 >/dev/null 2>&1 &
 trap "kill $!" EXIT
 PIP_CONFIG_FILE=/dev/null /opt/kvdb/bin/pip install --retries 8 \\

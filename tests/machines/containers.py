@@ -244,7 +244,7 @@ class Machines:
     """
     The administrator's machine and four more, whose disks are in `directory`.
 
-    The administrator's machine starts with kvdb 0.3.0, and so do those in `released`.
+    The administrator's machine starts with kvdb 0.12.0, and so do those in `released`.
     The others are stock Debian.
     """
 

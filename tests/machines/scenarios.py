@@ -12,7 +12,7 @@ class Scenario:
     """
     Steps that build on each other, on machines of their own.
 
-    @ivar released: the hosts that start with kvdb 0.3.0 in /opt/kvdb.
+    @ivar released: the hosts that start with kvdb 0.12.0 in /opt/kvdb.
     @ivar is_watched: whether each step after the first is watched for an empty store.
     @ivar has_bucket: whether the machines have an S3 server.
     @ivar is_default: whether it runs if no steps are named.

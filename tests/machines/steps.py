@@ -1,5 +1,5 @@
 """
-What the administrator does to a new cluster, and to one that 0.3.0 has installed.
+What the administrator does to a new cluster, and to one that was installed by hand.
 
 Commands that a step types through `site.type` are counted.  After each step,
 `Site.check` looks for lost writes and options.
@@ -41,7 +41,8 @@ def update_own_kvdbctl(site):
 def resume(site):
     """Bring a cluster that an earlier run has left up to the working tree."""
     site.machines.type(f"{ADMIN} health --wait 60")
-    if "source" in tomllib.loads(record_path(site).read_text()):  # 0.3.0 writes none
+    # A cluster that was installed by hand has no source until the step `upgrade`.
+    if "source" in tomllib.loads(record_path(site).read_text()):
         update_own_kvdbctl(site)
         site.machines.type(APPLY)
 
@@ -69,6 +70,14 @@ def add_writing_user(site):
         "user add app --role app < kvdb-cluster/admin/password",
     ):
         site.machines.type(f"{ADMIN} {words}")
+
+
+def running_build(site, host):
+    """Return the build from which a member runs; None if it was installed by hand."""
+    pid = "$(systemctl show --value --property=MainPID kvdb)"
+    command = site.machines.as_root(host, f"cat /proc/{pid}/cmdline")
+    found = re.search("/opt/kvdb/releases/([^/]+)", command)
+    return found and found[1]
 
 
 def assert_nothing_to_apply(site):
@@ -305,7 +314,7 @@ def keep_backups(site):
 
 
 def install_release(site):
-    """Install a cluster as the manual of 0.3.0 says, and edit its options by hand."""
+    """Install 0.12.0 with `scp` and `install`, and edit its options by hand."""
     machines = site.machines
     output = site.type(f"kvdbctl init {' '.join(FOUNDERS)} --bin-dir /opt/kvdb/bin")
     for command in re.findall(r"^ +((?:scp|ssh|kvdbctl) .*)", output, re.MULTILINE):
@@ -327,7 +336,9 @@ def install_release(site):
     site.options["db2"] = shared | {"log-format": "json"}
     with site.under_writes():
         for host, options in site.options.items():
-            text = shlex.quote(toml(options))
+            # The upgrade must convert the two options that only 0.12.0 accepts.
+            former = {"host": "0.0.0.0", "log-namespaces": "0.1.0"}
+            text = shlex.quote(toml(options | former))
             machines.as_root(host, f"printf %s {text} >> /etc/kvdb/kvdb.toml")
             machines.as_root(host, "systemctl restart kvdb")
             machines.type(f"{ADMIN} health --wait 60")
@@ -340,9 +351,7 @@ def upgrade(site):
         site.type(APPLY)
         assert_nothing_to_apply(site)
     for host in site.options:
-        pid = "$(systemctl show --value --property=MainPID kvdb)"
-        command = site.machines.as_root(host, f"cat /proc/{pid}/cmdline")
-        assert "/opt/kvdb/releases/" in command, command
+        assert running_build(site, host)
         assert site.machines.as_root(host, "find /home -name '*.key'") == ""
 
 

@@ -2,15 +2,14 @@
 Downloads and builds what the machines need, and keeps it for later runs.
 
     root/        stock Debian from debootstrap, which lacks even python3-venv
-    released/    a layer over it, with kvdb 0.3.0 in /opt/kvdb as its manual prescribes
+    released/    a layer over it, with the wheel of `RELEASE` installed in /opt/kvdb
     files/       what the machines see in /srv/files, since they have no route out:
       debian/      an apt repository with python3-venv
       git/         one with git
       next-python/ one with the Python of the next Debian
       wheels/      kvdb's dependencies for both Pythons, in place of PyPI
-      released/    the wheel of 0.3.0
-      checkout/    the source of 0.4.0
-      previous/    the wheel of 0.10.0
+      released/    the wheel of `RELEASE`
+      checkout/    its source
       current/     the wheel of the working tree, which each run builds again
       index/       a package index with that wheel, and with the same as a later version
 """
@@ -31,14 +30,11 @@ from tempfile import NamedTemporaryFile, TemporaryDirectory
 from kvdb import __version__
 from tests.support import ROOT
 
-RELEASE = "7054c41"
-"""The commit of kvdb 0.3.0."""
-
-CHECKOUT = "8219d73"
-"""The commit of kvdb 0.4.0."""
-
-PREVIOUS, PREVIOUS_VERSION = "bd80304", "0.10.0"
-"""The last release whose store format is not the newest."""
+RELEASE = "128b023"
+"""
+The commit of kvdb 0.12.0, from which clusters are upgraded.  After a change, delete
+`build/machines`, whose supplies are made only once.
+"""
 
 NEXT_VERSION = "99.0.0"
 
@@ -86,9 +82,8 @@ class Supplies:
             ("next-python", NEXT_SUITE, ["python3", "python3-venv"]),
         ):
             make_once(self.files / name, partial(self._download_packages, *wanted))
-        make_once(self.files / "checkout", partial(check_out, CHECKOUT))
+        make_once(self.files / "checkout", partial(check_out, RELEASE))
         make_once(self.files / "released", partial(_build_release, RELEASE))
-        make_once(self.files / "previous", partial(_build_release, PREVIOUS))
         self._download_wheels()
         make_once(self.released, self._install_release)
         shutil.rmtree(self.files / "current", ignore_errors=True)
@@ -134,11 +129,9 @@ class Supplies:
         )
 
     def _download_wheels(self):
-        """Download the dependencies of all releases, if they have changed."""
+        """Download the dependencies of both releases, if they have changed."""
         projects = (
             run("git", "show", f"{RELEASE}:pyproject.toml", cwd=ROOT),
-            run("git", "show", f"{CHECKOUT}:pyproject.toml", cwd=ROOT),
-            run("git", "show", f"{PREVIOUS}:pyproject.toml", cwd=ROOT),
             (ROOT / "pyproject.toml").read_text(),
         )
         for text, python in product(projects, (SUITE_PYTHON, NEXT_PYTHON)):

@@ -1,6 +1,6 @@
 """
-What the administrators do to a cluster of 0.4.0 over the years, in which its source and
-its directory get lost, copies diverge, and the machines get another Python.
+What the administrators do to a cluster of 0.12.0 over the years, in which its source
+and its directory get lost, copies diverge, and the machines get another Python.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def releases(site):
 
 
 def install_checkout(site):
-    """Install a cluster with kvdb 0.4.0, from a checkout."""
+    """Install a cluster with kvdb 0.12.0, from a checkout."""
     site.machines.as_root(
         containers.ADMIN,
         f"cp -r {FILES}/checkout /opt/checkout\n"
