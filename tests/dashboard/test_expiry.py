@@ -16,12 +16,6 @@ from tests.support.processes import LocalCluster, Process, ask
 RENDER_MS, POLL_MS = 150, 2000
 """The page's delays: before it draws changes, and between reads of the time left."""
 
-OLD_REFUSAL = {
-    "status": 400,
-    "json": {"detail": "unknown query parameter 'keep_lease'"},
-}
-"""How a member of release 0.6.0 responds to a save."""
-
 
 @pytest.fixture
 def node(calm: LocalCluster) -> Process:
@@ -75,13 +69,10 @@ def test_the_time_left_follows_the_member(node: Process, page: Any) -> None:
     visit(page, node, "/left/")
     open_key(page, "/left/k")
     etag = ask("GET", node.url + "/left/k").headers["ETag"]
-    new = {"X-Kvdb-Lease": lease, "X-Kvdb-Seconds-Left": "41.200"}
-    # A member of 0.6.0 sends neither header.
-    for more, shown in ((new, "42 s"), ({}, "–")):
-        headers = {"ETag": etag, **more}
-        page.route("**/_/kv/left/k", lambda r, _, h=headers: r.fulfill(headers=h))
-        page.clock.run_for(POLL_MS)
-        see(page.locator("#detail-facts"), f"Lease{lease}Expires in{shown}")
+    headers = {"ETag": etag, "X-Kvdb-Lease": lease, "X-Kvdb-Seconds-Left": "41.200"}
+    page.route("**/_/kv/left/k", lambda route: route.fulfill(headers=headers))
+    page.clock.run_for(POLL_MS)
+    see(page.locator("#detail-facts"), f"Lease{lease}Expires in42 s")
 
 
 def test_undo_attaches_the_key_to_its_lease(node: Process, page: Any) -> None:
@@ -146,36 +137,28 @@ def test_a_key_expires_while_it_is_edited(node: Process, page: Any) -> None:
     expect(page.locator("#detail-facts")).not_to_contain_text("Lease")
 
 
-def test_a_save_that_reaches_an_old_member_loses_nothing(
+def test_a_save_whose_response_is_lost_is_applied_once(
     node: Process, page: Any
 ) -> None:
-    key = "/upgrade/k"
+    key = "/lost/k"
     lease = put_leased(node, key, b"one")
-    visit(page, node, "/upgrade/")
+    visit(page, node, "/lost/")
     open_key(page, key)
     tokens: list[str] = []
 
-    def balance(route: Any) -> None:
+    def lose_first(route: Any) -> None:
         tokens.append(route.request.headers["idempotency-key"])
-        if len(tokens) in (1, 3):
-            route.fulfill(**OLD_REFUSAL)
-        elif len(tokens) == 2:
+        if len(tokens) == 1:
             route.fetch()  # it is applied
             route.abort()
         else:
             route.continue_()
 
-    page.route(lambda url: "keep_lease" in url, balance)
+    page.route(lambda url: "keep_lease" in url, lose_first)
     save(page, "two")
     problem = page.locator("#detail-problem")
-    see(problem, "not upgraded yet. Nothing was written")
-    expect(page.get_by_label("Value", exact=True)).to_have_value("two")
-    assert stored(node, key) == (b"one", lease)
-    # A refusal after a lost response leaves the outcome unknown.
-    for _ in range(2):
-        problem.get_by_role("button", name="Try again").click()
-        see(problem, "It may have been applied")
+    see(problem, "It may have been applied")
     problem.get_by_role("button", name="Try again").click()
     see(notification(page), "Saved")
-    assert tokens[1] == tokens[2] == tokens[3]
+    assert tokens[0] == tokens[1]
     assert stored(node, key) == (b"two", lease)

@@ -596,7 +596,7 @@ def test_the_progress_of_a_snapshot(calm: LocalCluster, page: Any) -> None:
     def add(route: Any) -> None:
         answer = route.fetch()
         status = answer.json()
-        del status["members"][0]["snapshot_bytes"]  # as from release 0.10.0
+        status["members"][0]["snapshot_bytes"] = None
         status["members"][2]["snapshot_bytes"] = 120 << 20
         route.fulfill(response=answer, json=status)
 

@@ -255,9 +255,7 @@ def test_verdicts(call: Any, told: Any, state: str, headline: str) -> None:
 
 
 def test_a_member_without_reports_is_silent(call: Any) -> None:
-    """
-    Unless its connection is lost; a member that never sent one has an earlier release.
-    """
+    """Unless its connection is lost, or so new that no report has arrived yet."""
     states = call(
         "cluster_view",
         """(() => { let seen = null; return a.map((one) => {

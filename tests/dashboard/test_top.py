@@ -65,10 +65,3 @@ def test_updates_keep_the_focus_and_can_be_paused(
     page.get_by_role("button", name="Resume").click()
     see(note, "last 18 s")
     assert len([url for url in asked if "/_/top" in url]) == 1
-
-
-def test_a_member_of_an_earlier_release(calm: LocalCluster, page: Any) -> None:
-    missing = {"detail": "address not found"}
-    page.route("**/_/top?*", lambda route: route.fulfill(status=404, json=missing))
-    page.goto(calm.nodes[1].url + "/_/ui/#/top")
-    see(page.locator("#top-problem"), "This member's release does not report")

@@ -90,7 +90,7 @@ async function beginCharts() {
   try {
     charts.begin(Date.now() / 1000, await askJSON("_/rates", (told) => Array.isArray(told.age), { quiet: true }));
   } catch (error) {
-    if (!(error instanceof Problem)) throw error; // an earlier release, or no right to it
+    if (!(error instanceof Problem)) throw error; // not reachable, or no right to it
   }
 }
 

@@ -12,7 +12,7 @@ let encrypted = false;
 /** Whether the member encrypts the continuous backup. */
 export const isBackupEncrypted = () => encrypted;
 
-/** `backup` is missing if continuous backup is off, or if the member's release lacks it. */
+/** `backup` is missing if continuous backup is off. */
 export function showContinuousBackup(backup) {
   byId("continuous").hidden = !backup;
   encrypted = backup?.encrypted === true;

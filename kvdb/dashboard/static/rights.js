@@ -110,7 +110,7 @@ async function learn() {
     me = { user: told.user ?? null, admin: told.admin, metrics: told.metrics, read: told.read.map(grantOf), write: told.write.map(grantOf) };
   } catch (error) {
     if (!(error instanceof Problem)) throw error;
-    if (!error.own) return; // not reachable, or an earlier release
+    if (!error.own) return; // not reachable, or refused by a proxy
     [me, last] = [null, ""];
   }
   show();

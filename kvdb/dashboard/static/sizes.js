@@ -1,7 +1,7 @@
 // Fetches the bytes of the prefixes in the tree of keys.
 //
 // Rules: one request is in flight at a time, and a level is measured again only after a change
-// below it.  If the member does not report sizes, the tree is shown without them.
+// below it.  If the sizes cannot be had, the tree is shown without them.
 
 import { askJSON, Problem } from "./api.js";
 import { field, percent, toBinary } from "./bytes.js";

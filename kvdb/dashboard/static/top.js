@@ -110,10 +110,9 @@ export class Top {
   #fail(error) {
     byId("top-lists").hidden = true;
     say(byId("top-note"), "");
-    const text = error.status === 404 ? "This member's release does not report its busiest prefixes and clients."
-      : `${capital(error.message)}.`;
+    const text = `${capital(error.message)}.`;
     // Screen readers would announce the same error after every poll.
-    if (text !== this.#problem) showProblem(byId("top-problem"), text, error.status === 404 ? "" : error.hint);
+    if (text !== this.#problem) showProblem(byId("top-problem"), text, error.hint);
     this.#problem = text;
   }
 
