@@ -1,51 +1,16 @@
 """
-What `import` and `rollback` ask of the cluster through etcd's JSON API.
+Writes long values for `import` and `rollback` through etcd's JSON API.
 
 Only that API admits the longest values: its limit is higher by default, and the largest
-secrets of Kubernetes lie between the two limits.  It also names the leases of listed
-keys in every release, whereas an earlier release's HTTP API omits them, so that a lock
-would look like a permanent key.
+secrets of Kubernetes lie between the two limits.
 """
 
 from __future__ import annotations
 
-from base64 import b64decode
 from typing import Any
 
 from kvdb.client.client import Client
-from kvdb.client.errors import BadRequest, Compacted, Conflict, UnexpectedResponse
-from kvdb.common.names.errors import ErrorName
-
-
-async def leases_between(
-    client: Client, first: bytes, last: bytes, revision: int
-) -> dict[bytes, int]:
-    """
-    Map each key from `first` to `last` that had a lease at `revision` to the lease's
-    id.  The range must be short, such as one page of a listing.
-
-    @raise Compacted: that revision was compacted.
-    """
-    keys = {"key": first, "range_end": last + b"\0"}
-    fields = {**keys, "revision": revision, "keys_only": True}
-    try:
-        found = await client.call_etcd("kv/range", fields, effect="read")
-    except BadRequest as error:
-        # etcd's API has no HTTP status of its own for this error.
-        if error.reason != ErrorName.COMPACTED:
-            raise
-        raise Compacted(
-            f"revision {revision} has been compacted", endpoint=error.endpoint
-        ) from error
-    try:
-        # etcd's ids are signed, and those of the HTTP API are not.
-        return {
-            b64decode(record["key"]): int(record["lease"]) % 2**64
-            for record in found.get("kvs", ())
-            if int(record.get("lease", 0))
-        }
-    except (AttributeError, KeyError, TypeError, ValueError):
-        raise UnexpectedResponse("invalid response for the leases of keys") from None
+from kvdb.client.errors import BadRequest, Conflict
 
 
 async def put_long_value(

@@ -162,9 +162,6 @@ class WriteRules:
         return self.keep_leased or self.keep_changed_after is not None
 
 
-OVERWRITE: Final = WriteRules()
-"""The rules under which every key is written, whatever has happened to it."""
-
 UNLESS_LEASED: Final = WriteRules(keep_leased=True)
 """The rules under which a key is written unless that would take its lease away."""
 
