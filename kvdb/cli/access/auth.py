@@ -9,7 +9,6 @@ import click
 from kvdb.cli.access.account_calls import Accounts, UsesAccessFile
 from kvdb.cli.runtime.options import Group
 from kvdb.cli.runtime.session import Session, short_job
-from kvdb.client.errors import NotFound, Refused
 
 
 @click.group("auth", cls=Group)
@@ -42,14 +41,7 @@ async def rotate_key(session: Session) -> None:
 
     All tokens become invalid, so clients of etcd must log in again.  Accounts stay
     enabled throughout.  Run this after you have removed a machine from the cluster."""
-    try:
-        await Accounts(session).change("rotate-key")
-    except NotFound as error:
-        raise Refused(
-            "this member runs a release that cannot replace the key",
-            endpoint=error.endpoint,
-            hint="Upgrade it, or ask a member that is upgraded.",
-        ) from None
+    await Accounts(session).change("rotate-key")
     session.result({"rotated": True}, "the key is replaced: all tokens are invalid")
 
 

@@ -79,8 +79,8 @@ async def print_instructions(
     """
     Print the result of adding `new`, followed by the instructions for starting it.
 
-    If the operator chose the id, the instructions go to standard error: scripts for
-    earlier releases read the standard output of `member add ID URL`.
+    If the operator chose the id, the instructions go to standard error, so that the
+    standard output of `member add ID URL` has only the result.
 
     @param lines: the result as text.
     @param machines: where to write its machine's directory; None to print a `kvdb`

@@ -44,8 +44,8 @@ def _contradict(first: Status, second: Status) -> bool:
         return True
     if is_same_cluster(first.fingerprint, second.fingerprint) is False:
         return True
-    # Release 0.5.0 has no fingerprints, and copies of a data directory have equal ones.
-    # But a term has only one leader, and a member advertises only one client URL.
+    # Copies of a data directory have equal fingerprints.  But a term has only one
+    # leader, and a member advertises only one client URL.
     if first.leader is None or second.leader is None:
         return False
     if first.term == second.term and first.leader != second.leader:

@@ -8,8 +8,8 @@ this check it would stop the writes of the whole cluster in one night.
 Rules:
 
 * a backup that does not fit fails, and no earlier one is deleted to make it fit;
-* only a machine whose timer `apply` has enabled is checked.  Elsewhere the check could
-  refuse backups that have succeeded with earlier releases.
+* only a machine whose timer `apply` has enabled is checked.  Elsewhere the operator
+  has chosen when and where to save, and the check could refuse a backup that fits.
 """
 
 from __future__ import annotations

@@ -11,14 +11,11 @@ from attrs import asdict, evolve
 
 from kvdb.cli.runtime.options import Count, Group, lease_argument
 from kvdb.cli.runtime.session import Session, reactor_job, short_job
-from kvdb.client.errors import ClientError
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.escaping import escaped
 from kvdb.common.json_fields import text_field
 
 _ID = click.argument("lease", metavar="ID", callback=lease_argument)
-_KEYS = {True: "yes", False: "none", None: None}
-_NOT_REPORTED = "the member's release does not report which leases have keys"
 
 
 @click.group("lease", cls=Group)
@@ -48,10 +45,7 @@ async def list_leases(session: Session, without_keys: bool) -> None:
     has_keys does.
     """
     found = [one async for one in session.client.leases()]
-    is_known = all(one.has_keys is not None for one in found)
     empty = [one for one in found if one.has_keys is False]
-    if without_keys and not is_known:
-        raise ClientError(_NOT_REPORTED, hint="Upgrade it, or use kvdbctl lease show.")
     listed = empty if without_keys else found
     if session.as_json:
         for one in listed:
@@ -60,13 +54,11 @@ async def list_leases(session: Session, without_keys: bool) -> None:
     # Scripts split the lines into three fields, so only a terminal gets the fourth.
     heads = ("ID", "SECONDS", "LEFT", "KEYS")[: 4 if session.on_terminal else 3]
     rows = [
-        (one.id, one.ttl, f"{one.seconds_left:.1f}", _KEYS[one.has_keys])[: len(heads)]
+        (one.id, one.ttl, f"{one.seconds_left:.1f}", "yes" if one.has_keys else "none")
         for one in listed
     ]
-    session.table(heads, rows, ("SECONDS", "LEFT"))
-    if not is_known and session.on_terminal:
-        session.note(_NOT_REPORTED)
-    elif is_known and empty and not without_keys:
+    session.table(heads, [row[: len(heads)] for row in rows], ("SECONDS", "LEFT"))
+    if empty and not without_keys:
         session.note(
             f"leases without keys: {len(empty)} of {len(found)}; --without-keys lists"
             " them"

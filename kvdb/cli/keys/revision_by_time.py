@@ -2,17 +2,9 @@
 
 from __future__ import annotations
 
-from http import HTTPStatus
-from typing import Final
-
 from kvdb.cli.runtime.session import Session
-from kvdb.client.errors import Refused
 from kvdb.common.names.warnings import WarningName
 from kvdb.common.recorded_times import describe_choice
-
-_WITHOUT_TIMES: Final = (
-    'Upgrade it, or use --revision: "kvdbctl history KEY" shows times.'
-)
 
 
 async def revision_by_time(session: Session, time_ms: int, stale: bool = False) -> int:
@@ -20,18 +12,13 @@ async def revision_by_time(session: Session, time_ms: int, stale: bool = False) 
     Return the revision that the cluster had at `time_ms`, and tell the user.
 
     @raise Compacted: the history does not reach back to that time.
-    @raise Refused: the time is ambiguous, or the member's release knows no times.
+    @raise Refused: the time is ambiguous.
     """
     # A wrong clock need not show in the recorded times, if few writes came through it.
     status = await session.client.status()
     for name, warning in zip(status.warning_names, status.warnings, strict=True):
         if name == WarningName.CLOCK_SKEW:
             session.note(f"WARNING: {warning}")
-    try:
-        revision = await session.client.revision_at(time_ms / 1000, stale=stale)
-    except Refused as error:
-        if error.status == HTTPStatus.NOT_FOUND:
-            error.hint = _WITHOUT_TIMES
-        raise
+    revision = await session.client.revision_at(time_ms / 1000, stale=stale)
     session.note(describe_choice(time_ms, revision))
     return revision

@@ -84,12 +84,6 @@ def test_only_root_replaces_the_signing_key(root):
     assert not root.json("auth status")[0]["enabled"]
 
 
-def test_a_member_of_an_earlier_release_does_not_claim_to_replace_the_key(root):
-    root.monkeypatch.setattr("kvdb.etcd.transports.gateway.ROTATE_KEY", None)
-    assert root.run("auth rotate-key") == 4
-    assert "Upgrade" in root.error
-
-
 def test_a_new_user_has_the_permissions_of_its_role(root):
     assert root.run("role grant app readwrite /app/") == 0
     assert root.run("user add ann --role app --generate") == 0
