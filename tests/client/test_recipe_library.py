@@ -339,19 +339,6 @@ def test_a_release_wakes_few_waiters_of_a_semaphore(cluster, client, monkeypatch
         assert [one for one in places[2:] if one.is_held] == [places[number + 1]]
 
 
-def test_a_semaphore_needs_no_announcement_from_release_0_3_0(cluster, client):
-    put_all(cluster, {"/s/a": "", "/s/b": ""})
-    put_all(cluster, {"/s/c": ""})
-    place = client.semaphore("/s", 2)
-    spawn(place.acquire())
-    for key in ("/s/a", "/s/b"):
-        cluster.advance(1)
-        assert not place.is_held
-        cluster.run(client.delete(key))
-    cluster.advance(0.1)
-    assert place.is_held
-
-
 def test_concurrent_additions_count_once_each(cluster):
     cluster.members[1].responses_to_lose = 3
     adding = [spawn(cluster.client().counter("/n").add(2)) for _ in range(20)]

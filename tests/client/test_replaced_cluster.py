@@ -10,7 +10,7 @@ from kvdb.client.testing import FakeCluster
 from kvdb.rest.context import Context
 
 
-@pytest.fixture(params=[True, False], ids=["current", "0.5.0"])
+@pytest.fixture(params=[True, False], ids=["direct", "header dropped by a proxy"])
 def has_fingerprints(request, monkeypatch):
     if not request.param:
         monkeypatch.setattr(Context, "fingerprint_header", lambda _: {})

@@ -63,7 +63,7 @@ async def use_up(calls: Calls, key: bytes, headers: Mapping[str, str]) -> bool:
     Use up the idempotency key in `headers`, so that the request in doubt that has it is
     never applied.  Return False if that key was used already.
 
-    The write changes nothing, and every release knows it.
+    The write that uses it changes nothing.
 
     @param key: any key that the client may read and write.
     """

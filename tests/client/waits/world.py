@@ -17,7 +17,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 import kvdb.client
-from kvdb.client import testing
+from kvdb.client import clock, testing
 from kvdb.client.aio import shared_time
 from kvdb.client.aio import testing as aio_testing
 from kvdb.client.sync import testing as sync_testing
@@ -130,14 +130,12 @@ class World:
             time=lambda: EPOCH + self.now, monotonic=self.loop.time
         )
         monkeypatch.setattr(shared_time, "time", steady)
-        # Release 0.3.0, on which this test must find its faults, has no such module.
-        if clock := getattr(kvdb.client, "clock", None):
-            monkeypatch.setattr(clock, "_elapsed", self.loop.time)
-            monkeypatch.setattr(clock, "_ORIGIN", EPOCH)
-            # `_sleep` stands in for the thread that looks for overdue timers.
-            no_threads = SimpleNamespace(Lock=threading.Lock, Thread=mock.Mock())
-            monkeypatch.setattr(clock, "threading", no_threads)
-            self._steady = clock.steady(self.reactor)
+        monkeypatch.setattr(clock, "_elapsed", self.loop.time)
+        monkeypatch.setattr(clock, "_ORIGIN", EPOCH)
+        # `_sleep` stands in for the thread that looks for overdue timers.
+        no_threads = SimpleNamespace(Lock=threading.Lock, Thread=mock.Mock())
+        monkeypatch.setattr(clock, "threading", no_threads)
+        self._steady = clock.steady(self.reactor)
 
     def twisted_client(self, endpoints=None, **more):
         """Create a Twisted client on the reactor that follows the time of day."""
