@@ -93,7 +93,7 @@ def test_members_that_have_counted_for_different_times():
 def test_the_forms_of_watchers():
     rest = {"user": None, "address": "", "behind": 1, "paused": False}
     forms = [{"key": "k"}, {"prefix": ""}, {"start_base64": "/w==", "end": None}]
-    value = {"id": 1, "seconds": 0, "prefixes": [], "clients": []}
+    value = {"id": 1, "seconds": 0, "prefixes": [], "clients": [], "watch_holders": []}
     top = top_of({**value, "watchers": [form | rest for form in forms]}, "")
     kinds = [(one.kind, one.start) for one in top.watchers]
     assert kinds == [("key", b"k"), ("prefix", b""), ("range", b"\xff")]
