@@ -256,8 +256,7 @@ _KEYS: Final[dict[Row, Operation]] = {
         description="A missing key counts as 0, and an existing one keeps its lease."
         "  The request needs the permissions to read and to write the key.  It gets"
         " `422`, and changes nothing, if the value is not a decimal integer or the sum"
-        " would exceed plus or minus (2^63 - 1).  It gets `409` while some member"
-        " runs a release without this route.",
+        " would exceed plus or minus (2^63 - 1).",
     ),
     ("GET", "/_/kv"): Operation(
         "listKeys",
