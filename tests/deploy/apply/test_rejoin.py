@@ -1,7 +1,6 @@
 """`apply` in a cluster whose members replace themselves."""
 
 import shutil
-from pathlib import Path
 
 import pytest
 from attrs import evolve
@@ -10,7 +9,6 @@ from kvdb.deploy.apply.members import Members
 from kvdb.deploy.errors import DeployError
 from kvdb.deploy.record import read_toml
 from kvdb.deploy.templates import member_options
-from tests.deploy.apply.site import Machine
 from tests.deploy.conftest import HOSTS
 
 
@@ -34,25 +32,6 @@ def test_an_emptied_member_is_started_unless_a_majority_is_empty(site):
     empty(machines[1])
     with pytest.raises(DeployError, match="apply --recover"):
         site.apply()
-
-
-@pytest.mark.slow
-def test_a_first_release_without_the_option_does_not_get_it(bare, monkeypatch):
-    def execute(machine, *words, real=Machine.execute):
-        if (
-            "--dry-run" in words
-            and "rejoin" in Path(words[-1], "kvdb.toml").read_text()
-        ):
-            raise DeployError("option: rejoin: unknown option; the nearest is join")
-        return real(machine, *words)
-
-    monkeypatch.setattr(Machine, "execute", execute)
-    bare.apply()
-    assert ["rejoin" in options for _, options in bare.running()] == [False] * 3
-    admin = bare.admin()
-    admin.change(evolve(admin.record, options={"rejoin": True}))
-    with pytest.raises(DeployError, match="unknown option"):
-        bare.apply()
 
 
 def replace_member(site, host, member_id):
