@@ -215,7 +215,8 @@ def _describe(tree: Kvdb, settings: Settings) -> Listening:
     client_files = []
     if tls is not None:
         ca_files = [tls.cert, tls.ca, peer_tls.ca if peer_tls else None]
-        if tls.client_cert_auth:
+        is_open = tree.security.guard.access is None
+        if tls.client_cert_auth or (tls.ca is not None and is_open):
             # A peer certificate is always valid for the client's side of a connection.
             own = peer_tls if peer_tls and peer_tls.ca == tls.ca else tls
             client_files = [own.cert, own.key]

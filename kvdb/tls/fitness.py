@@ -57,7 +57,7 @@ def _objections(
     if is_peer and trusted and _trial(chain, key, trusted) in _TRUST_ERRORS:
         yield f"its chain does not lead to a CA in --{named.prefix}trusted-ca-file"
     usages = ["serverAuth"]
-    if is_peer and named.client_cert_auth:
+    if is_peer:
         usages.append("clientAuth")
     for usage in usages:
         # With the end of the chain trusted, the other objections come to light.

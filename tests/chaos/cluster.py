@@ -165,7 +165,7 @@ class Cluster(LocalCluster):
         host, _, port = place
         cluster = ",".join(f"{n}={url}" for n, url in sorted(known.items()))
         options = ["--id", str(number), "--cluster", cluster, "--port", str(port)]
-        options += [*more, *OPTIONS]
+        options += ["--listen-host", host, *more, *OPTIONS]
         # A majority has large disks, so that the cluster continues while the others are
         # full.
         small = sum(node.small_disk for node in self.members) + 1

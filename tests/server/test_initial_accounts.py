@@ -146,7 +146,7 @@ async def test_the_signing_key_is_replaced_while_the_cluster_stays_closed(tmp_pa
             assert (await call(3 - member, "auth/user/list", authorization=old))[
                 0
             ] == 200
-            guard = nodes.running[member].node_service._security.guard
+            guard = nodes.running[member].security.guard
             revocations = guard.revocations
             assert (await call(member, "auth/rotate-key", authorization=old))[0] == 200
             assert guard.revocations == revocations + 1, "watches are checked again"

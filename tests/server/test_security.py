@@ -66,7 +66,11 @@ def test_loopback_addresses() -> None:
 
 def test_warnings_without_protection(machine: Machine) -> None:
     assert list(security(machine).warnings(())) == []
-    assert list(security(machine, *OUTSIDE).warnings(())) == [
+    assert next(security(machine, *OUTSIDE).warnings(())) == (
+        "no access control: 10.0.0.1:2 refuses the clients of other machines; enable"
+        " accounts, or let them read and change everything with --listen-host 10.0.0.1"
+    )
+    assert list(security(machine, *OUTSIDE, "--listen-host=10.0.0.1").warnings(())) == [
         "no access control: any client that can reach 10.0.0.1:2 may read and change"
         " everything; see --access-file, or use --listen-host 127.0.0.1",
         "no encryption: the network can read what clients send to 10.0.0.1:2; see"
@@ -179,12 +183,6 @@ def test_no_warnings_with_protection(machine: Machine, tmp_path: Path) -> None:
     assert warning.endswith("use https:// in peer URLs")
     found.for_members("https://10.0.0.1:1", found)  # type: ignore[arg-type]
     assert list(found.warnings(())) == []
-    found.stopService()
-    trusting = evolve(peer, client_cert_auth=False)
-    found = security(machine, *outside, tls=tls, peer_tls=trusting)
-    found.for_members("https://10.0.0.1:1", found)  # type: ignore[arg-type]
-    [warning] = found.warnings(())
-    assert "see --peer-client-cert-auth" in warning
     found.stopService()
 
 

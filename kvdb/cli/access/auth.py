@@ -29,7 +29,7 @@ async def enable(session: Session) -> None:
 @auth.command("disable")
 @short_job
 async def disable(session: Session) -> None:
-    """Let every client do everything.  Users and roles are kept."""
+    """Let every client that is served do everything.  Users and roles are kept."""
     await Accounts(session).change("disable")
     _show(session, is_enabled=False)
 

@@ -37,7 +37,6 @@ _VALUES: Final = (
     "max-request-bytes",
     "max-txn-ops",
     "max-value-bytes",
-    "peer-client-cert-auth",
     "rejoin",
     "tick",
     "tls-min-version",
