@@ -19,6 +19,7 @@ from tests.support import ROOT
 from tests.support.certificates import Authority
 from tests.support.etcd_link import PROGRAMS, READY_LINE, linked
 from tests.support.processes import PATIENCE, ask, free_ports, until
+from tests.support.releases import code_of
 
 pytestmark = [
     pytest.mark.slow,
@@ -250,3 +251,37 @@ def test_responses_are_meant_for_users_of_etcd(link):
     for url in (f"{client}/k", f"{metrics}/metrics"):
         assert b"--host-whitelist" in ask("GET", url, None, {"Host": "other"}).body
     assert ask("PUT", f"{client}/v2/keys/lock", b"value=a").status == 404
+
+
+def test_the_password_of_root_locks_an_open_cluster_in_its_upgrade(link, tmp_path):
+    clients, peers = urls(3), urls(3)
+    listed = ",".join(f"m{number}={peer}" for number, peer in enumerate(peers))
+    (tmp_path / "0.12.0").mkdir()
+    earlier = {"PYTHONPATH": str(code_of("128b023", tmp_path / "0.12.0"))}
+
+    def start(number, **variables):
+        return link.start(
+            *listening(clients[number], peers[number]),
+            f"--name=m{number}",
+            f"--initial-cluster={listed}",
+            f"--initial-advertise-peer-urls={peers[number]}",
+            ETCD_ROOT_PASSWORD="apple",
+            **variables,
+        )
+
+    def read(url, **headers):
+        return ask("GET", f"{url}/k", headers=headers)
+
+    members = [start(number, **earlier) for number in range(3)]
+    for member in members:
+        member.wait_ready()
+    assert ask("PUT", f"{clients[0]}/k", b"v").status == 204
+    for number, member in enumerate(members):
+        member.stop()
+        start(number).wait_ready()
+        # It waits for a leader of this release to create the account.
+        assert read(clients[number]).status in (401, 503)
+    for url in clients:
+        until(lambda u=url: read(u).status == 401, "the accounts are enabled")
+        assert read(url, Authorization="Bearer root.apple").body == b"v"
+    assert "v" in link.etcdctl(clients[0], "--user=root:apple", "get", "/k")

@@ -267,10 +267,10 @@ def test_certificates_log_in_only_with_client_cert_auth(flag, logs_in):
 
 def test_variables():
     result = translated(
-        ETCD_NAME='"a"', ETCD_DATA_DIR="", ETCD_ROOT_PASSWORD="secret", ETCDCTL_API="3"
+        ETCD_NAME='"a"', ETCD_DATA_DIR="", ETCD_START_SECRET="secret", ETCDCTL_API="3"
     )
     assert result.options["data-dir"] == "a.etcd"
-    assert result.warnings == ["unrecognized environment variable ETCD_ROOT_PASSWORD"]
+    assert result.warnings == ["unrecognized environment variable ETCD_START_SECRET"]
     assert "ETCD_NAME conflicts with --name" in str(refusal("-name a", ETCD_NAME="a"))
     assert str(refusal(ETCD_MAX_WALS="x")).startswith("ETCD_MAX_WALS: 'x' is not")
 
@@ -477,3 +477,38 @@ def test_every_flag_of_the_installed_etcd_is_known():
 )
 def test_a_retention_follows_etcds_schedule(line, seconds):
     assert translated(line, KVDB_HISTORY="1000").history_interval == seconds
+
+
+@pytest.mark.parametrize("saved", [b"pass word", b"\xef\xbb\xbfpass word\r\n"])
+def test_the_password_of_root_is_read_from_either_variable(saved, tmp_path):
+    (tmp_path / "password").write_bytes(saved)
+    (tmp_path / "etcd.yml").write_text("name: a\n")
+    for variables in (
+        {"ETCD_ROOT_PASSWORD": "pass word", "ETCD_ROOT_PASSWORD_FILE": ""},
+        {"ETCD_ROOT_PASSWORD_FILE": "password"},
+        {"ETCD_ROOT_PASSWORD": "pass word", "ETCD_CONFIG_FILE": "etcd.yml"},
+    ):
+        translation = translated(**variables)
+        assert (translation.root_password, translation.warnings) == (b"pass word", [])
+        assert "pass word" not in repr(translation)
+
+
+@pytest.mark.parametrize(
+    ("variables", "why"),
+    [
+        ({"ETCD_ROOT_PASSWORD_FILE": "missing"}, "missing cannot be read"),
+        ({"ETCD_ROOT_PASSWORD_FILE": "empty"}, "empty is empty"),
+        ({"ETCD_ROOT_PASSWORD_FILE": "empty", "ETCD_ROOT_PASSWORD": "a"}, "only one"),
+        ({"ETCD_ROOT_PASSWORD": "a" * 257}, "at most 256 bytes"),
+    ],
+)
+def test_an_unusable_password_of_root_stops_the_start(variables, why, tmp_path):
+    (tmp_path / "empty").write_text("\n")
+    assert why in str(refusal(**variables))
+
+
+@pytest.mark.parametrize("variable", ["KVDB_ACCESS_FILE", "KVDB_INITIAL_ACCOUNTS"])
+def test_a_file_of_users_wins_over_the_password_of_root(variable):
+    translation = translated(ETCD_ROOT_PASSWORD="a", **{variable: "users.toml"})
+    assert not translation.root_password
+    assert "ETCD_ROOT_PASSWORD is ignored" in translation.warnings[0]
