@@ -5,14 +5,17 @@ from __future__ import annotations
 import json
 import signal
 import socket
+import ssl
 import time
 from base64 import b64encode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPResponse
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from queue import SimpleQueue
+from threading import Thread
 from typing import Any
 
 import grpc
@@ -28,6 +31,8 @@ from kvdb.etcd.messages import (
     WatchCreateRequest,
     WatchRequest,
 )
+from kvdb.http.checks import IDEMPOTENCY_KEY
+from kvdb.rest.endpoints import ENDPOINTS
 from tests.client.network.transports import connect, over_all_transports
 from tests.dashboard.browser import chromium, open_page
 from tests.end_to_end.guide_cluster import MACHINES, guide_cluster, toml_blocks
@@ -209,6 +214,59 @@ def test_keys(proxy: Proxy) -> None:
     longest = bytes(range(256)) * 4096
     assert proxy.ask("PUT", "/long", longest).status == 204
     assert proxy.ask("GET", "/long").body == longest
+
+
+@contextmanager
+def losing_responses(member: Process, issued: Pair, keys: list[str]) -> Iterator[int]:
+    """
+    Yield the port of a relay to `member` that loses every other response, and adds each
+    request's idempotency key to `keys`.
+    """
+
+    class Relay(BaseHTTPRequestHandler):
+        def do_PUT(self) -> None:
+            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            answer = member.ask(self.command, self.path, body, dict(self.headers))
+            keys.append(self.headers["Idempotency-Key"])
+            if len(keys) % 2 == 0:
+                self.send_response(answer.status)
+                self.send_header("Content-Length", "0")
+                self.end_headers()
+
+        do_DELETE = do_PUT
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(issued.cert, issued.key)
+    with ThreadingHTTPServer(("127.0.0.1", 0), Relay) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield server.server_port
+        finally:
+            server.shutdown()
+
+
+def test_a_write_that_nginx_repeats_is_applied_once(
+    cluster: LocalCluster, members_ca: Authority, tmp_path: Path
+) -> None:
+    keys: list[str] = []
+    with losing_responses(a_follower(cluster), members_ca.issue(NAME), keys) as port:
+        relays = [(f"127.0.0.1:{port}", port)] * 3
+        example = CURRENT["nginx-tls"]
+        with running_proxy(example, relays, members_ca.path, tmp_path) as proxy:
+            absent = {"If-None-Match": "*"}
+            assert proxy.ask("PUT", "/once", b"1", **absent).status == 204
+            assert proxy.ask("DELETE", "/once", **{"If-Match": "*"}).status == 204
+            own = {"Idempotency-Key": "own", **absent}
+            assert proxy.ask("PUT", "/once", b"2", **own).status == 204
+    assert keys[::2] == keys[1::2]
+    assert (len(set(keys)), keys[-1]) == (3, "own")
+
+
+def test_no_route_refuses_the_idempotency_key_that_nginx_adds() -> None:
+    repeated = [one for one in ENDPOINTS if one.method in ("PUT", "DELETE")]
+    assert repeated
+    assert [one.path for one in repeated if IDEMPOTENCY_KEY not in one.heeds] == []
 
 
 def test_hosts_and_origins(proxy: Proxy) -> None:
