@@ -16,19 +16,14 @@ Set a flag at one copy, read it at another, and see which copy runs the schedule
 
 Kill any one copy, and the other two carry on.  If the killed copy ran the scheduler,
 another copy takes over after about `TAKEOVER_SECONDS`.
-
-A flag that someone sets to an invalid value keeps its last valid one.  A copy that
-starts meanwhile lacks that flag.  It must start anyway, because without a majority of
-the copies nobody could mend the value.
 """
 
 import asyncio
 import json
-import logging
 import os
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Annotated
 
 from fastapi import Depends, FastAPI, Request
@@ -36,11 +31,16 @@ from fastapi.responses import JSONResponse
 
 import kvdb.embed
 from kvdb.client import OutcomeUnknown, Unavailable
-from kvdb.client.aio import Client, Leadership
+from kvdb.client.aio import Client, Leadership, WatchedMapping
 
 COPY = os.environ.get("KVDB_ID", "1")
 TAKEOVER_SECONDS = 5
 BOOLEANS = {b"true": True, b"false": False}
+
+
+def decode_flag(value: bytes) -> bool:
+    """Convert a stored flag, or raise an exception if it is neither true nor false."""
+    return BOOLEANS[value.strip().lower()]
 
 
 @dataclass
@@ -48,18 +48,8 @@ class Shared:
     """This copy's access to the state that all copies share."""
 
     client: Client
-    flags: dict[str, bool] = field(default_factory=dict[str, bool])
+    flags: WatchedMapping[bool]
     is_scheduler: bool = False
-
-    def update_flags(self, stored: Mapping[str, bytes]) -> None:
-        """Take the stored flags, but keep the last valid value of an invalid one."""
-        flags = {name: self.flags[name] for name in self.flags if name in stored}
-        for name, value in stored.items():
-            if (flag := BOOLEANS.get(value.strip().lower())) is None:
-                logging.error("the flag %r is neither true nor false", name)
-            else:
-                flags[name] = flag
-        self.flags = flags
 
     async def run_scheduler(self, leadership: Leadership) -> None:
         """Do the periodic work.  kvdb cancels this when the copy stops leading."""
@@ -80,13 +70,9 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
         # This waits for a second copy, because two of three members are a majority.
         kvdb.embed.start(f"data/{COPY}", use_environment=True, timeout=300) as member,
         member.async_client() as client,
+        client.watched_mapping("/flags/", decode=decode_flag) as flags,
     ):
-        shared = app.state.shared = Shared(client)
-        stored = client.watched_mapping(  # which ends with the client
-            "/flags/", on_change=lambda change: shared.update_flags(change.after)
-        )
-        await stored.start()
-        shared.update_flags(stored.snapshot())
+        shared = app.state.shared = Shared(client, flags)
         campaign = asyncio.create_task(
             client.lead(
                 "/scheduler", shared.run_scheduler, value=COPY, ttl=TAKEOVER_SECONDS
@@ -120,7 +106,7 @@ async def answer_unavailable(request: Request, error: Exception) -> JSONResponse
 @app.get("/flags")
 async def read_flags(shared: SharedState) -> dict[str, bool]:
     """Return all flags from this copy's memory, which works even without a majority."""
-    return shared.flags
+    return dict(shared.flags.snapshot())
 
 
 @app.put("/flags/{name}", status_code=204)

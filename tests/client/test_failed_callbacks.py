@@ -53,10 +53,10 @@ def test_failed_changes_are_merged_until_a_call_returns():
     merged = program.change("new", "2")
     assert merged.keys == {"written", "deleted", "broken", "new"}
     assert merged.before is program.changes[0].after
-    assert merged.after == {"written": 1, "new": 2}
+    assert merged.after == {"written": 1, "broken": 0, "new": 2}
     following = program.change("new", "3")
     assert following.keys == {"new"}
-    assert following.before is merged.after
+    assert following.before == merged.after
 
 
 def test_the_first_contents_are_reported_again():

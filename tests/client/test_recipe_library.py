@@ -128,14 +128,85 @@ def test_a_mapping_lists_again_after_a_compaction(cluster):
     assert [change.keys for change in changes[1:]] == [{"gone", "changed"}]
 
 
-def test_a_value_that_cannot_be_decoded_is_left_out(cluster, client):
+def test_a_value_that_cannot_be_decoded_leaves_the_last_valid_one(cluster, client):
     put_all(cluster, {"/m/a": "1", b"/m/\xff": "2"})
     found = cluster.run(client.watched_mapping("/m/", decode=json.loads).start())
     put_all(cluster, {"/m/a": "{", "/m/b": "3"})
-    assert found == {"\udcff": 2, "b": 3}
+    assert found == {"a": 1, "\udcff": 2, "b": 3}
     assert isinstance(found.errors["a"], ValueError)
     put_all(cluster, {"/m/a": "4"})
     assert (found["a"], dict(found.errors)) == (4, {})
+    put_all(cluster, {"/m/a": "{"})
+    cluster.run(client.delete("/m/a"))
+    cluster.advance(1)
+    assert (found.get("a"), dict(found.errors)) == (None, {})
+    put_all(cluster, {"/m/a": "{"})
+    with pytest.raises(ValueError, match="'a' cannot be decoded"):
+        found.get("a")
+
+
+def test_a_new_listing_keeps_the_last_valid_values(cluster):
+    put_all(cluster, dict.fromkeys(["/m/early", "/m/late", "/m/gone"], "1"))
+    client = cluster.client()
+    found = cluster.run(client.watched_mapping("/m/", decode=int).start())
+    put_all(cluster, {"/m/early": "x", "/m/gone": "x"})
+    cluster.run(found.close())
+    cluster.run(client.delete("/m/gone"))
+    put_all(cluster, {"/m/late": "x"})
+    cluster.compact(cluster.store.revision)
+    cluster.run(found.start())
+    assert found == {"early": 1, "late": 1}
+    assert set(found.errors) == {"early", "late"}
+
+
+def check_that_a_typo_is_no_missing_key(found):
+    for contents in found, found.snapshot():
+        with pytest.raises(ValueError, match="'bad' cannot be decoded"):
+            contents["bad"]
+        with pytest.raises(ValueError) as raised:
+            contents.get("bad", 0)
+        assert raised.value.__cause__ is contents.errors["bad"]
+        assert (dict(contents), len(contents)) == ({"good": 1}, 1)
+        assert "bad" not in contents
+        assert contents.get("missing", 7) == 7
+
+
+TYPO = [txn.Put("/m/good", "1"), txn.Put("/m/bad", "x")]
+
+
+def test_reading_a_key_without_a_valid_value_raises(cluster, client):
+    cluster.run(client.txn([], TYPO))
+    found = cluster.run(client.watched_mapping("/m/", decode=int).start())
+    check_that_a_typo_is_no_missing_key(found)
+
+
+def test_reading_a_key_without_a_valid_value_raises_in_the_blocking_client():
+    with BlockingCluster().client() as client:
+        client.txn([], TYPO)
+        with client.watched_mapping("/m/", decode=int) as found:
+            check_that_a_typo_is_no_missing_key(found)
+
+
+def test_reading_a_key_without_a_valid_value_raises_in_the_asyncio_client():
+    async def main():
+        async with AsyncCluster() as cluster, cluster.client() as client:
+            await client.txn([], TYPO)
+            async with client.watched_mapping("/m/", decode=int) as found:
+                check_that_a_typo_is_no_missing_key(found)
+
+    asyncio.run(asyncio.wait_for(main(), 60))
+
+
+def test_a_callback_can_compare_a_correction_with_the_past(cluster, client):
+    changes = []
+    cluster.run(client.txn([], TYPO))
+    found = client.watched_mapping("/m/", decode=int, on_change=changes.append)
+    cluster.run(found.start())
+    put_all(cluster, {"/m/bad": "2"})
+    first, correction = changes
+    assert (correction.before.get("bad"), correction.after["bad"]) == (None, 2)
+    with pytest.raises(ValueError):
+        first.after.get("bad")
 
 
 def test_the_first_exception_of_a_decoder_is_logged_as_an_error(

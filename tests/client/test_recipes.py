@@ -111,20 +111,6 @@ def test_a_timeout_does_not_lift_the_rate_limit(cluster, monkeypatch):
     assert names["is_allowed"]("eve")
 
 
-def test_a_bad_value_keeps_the_last_valid_one(cluster, caplog):
-    names = run(BLOCKING[:2])
-    [recipe] = [block for block in BLOCKING if "def resize" in block]
-    names["client"].put("/pool/size", "20")
-    names["print"] = lambda *_: (
-        names["client"].put("/pool/size", "2O"),
-        cluster.advance(1),
-    )
-    exec(recipe, names)
-    assert names["pool"] == {"size": 20} and "not using the new" in caplog.text
-    with pytest.raises(ValueError):
-        exec(recipe, names)
-
-
 def test_fencing_stops_the_write_of_a_former_holder(cluster, monkeypatch):
     names = run(python_blocks("recipes.md", "Leader election", "A lock with fencing"))
     client = names["client"]

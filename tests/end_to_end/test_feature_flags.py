@@ -8,8 +8,9 @@ import sys
 from contextlib import suppress
 
 import pytest
-from feature_flags import Shared
+from feature_flags import decode_flag
 
+from kvdb.client.sync.testing import FakeCluster
 from tests.support import ROOT
 from tests.support.processes import PATIENCE, ask, free_ports, until
 
@@ -119,14 +120,15 @@ def test_the_others_carry_on_when_any_copy_is_killed(copies):
 
 
 def test_a_typo_does_not_turn_a_flag_off():
-    shared = Shared(client=None)
-    for stored, flags in [
-        ({"a": b"true", "b": b"True\n"}, {"a": True, "b": True}),
-        ({"a": b"ture", "b": b"false", "c": b"1"}, {"a": True, "b": False}),
-        ({"b": b"\xff"}, {"b": False}),
-    ]:
-        shared.update_flags(stored)
-        assert shared.flags == flags
+    cluster = FakeCluster()
+    with (
+        cluster.client() as client,
+        client.watched_mapping("/", decode=decode_flag) as flags,
+    ):
+        for value, flag in ("True\n", True), ("ture", True), ("false", False):
+            client.put("/a", value)
+            cluster.advance(1)
+            assert flags == {"a": flag}
 
 
 def test_the_examples_pass_mypy_strict(tmp_path):

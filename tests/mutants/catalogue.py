@@ -553,6 +553,14 @@ MUTANTS: Final = (
         mode="recipes",
     ),
     Mutant(
+        "recipes: a mapping drops a key whose value cannot be decoded",
+        "client/recipes/mapping.py",
+        "self._values.changed(decoded, deleted)",
+        "self._values.changed(decoded, (*deleted, *failed))",
+        seed=5,
+        mode="recipes",
+    ),
+    Mutant(
         "recipes: a registration returns over another's key",
         "client/recipes/registration.py",
         "await self._wait_until_free(report) if ready.is_set else []",
