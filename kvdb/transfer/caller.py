@@ -22,8 +22,12 @@ class Caller(Protocol):
     def client(self) -> Client:
         """The client of the cluster whose keys are compared and written."""
 
-    def note(self, text: str) -> None:
-        """Receive a remark for the user, which does not stop the transfer."""
+    def note(self, text: str, **more: object) -> None:
+        """
+        Receive a remark for the user, which does not stop the transfer.
+
+        @param more: further fields, for a remark that is printed as JSON.
+        """
 
     async def sleep(self, seconds: float) -> None:
         """Wait for `seconds`.  With 0, let the reactor handle a signal."""

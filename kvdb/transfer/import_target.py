@@ -47,6 +47,10 @@ class ImportTarget:
 
     _client: Client
 
+    async def revision(self) -> int:
+        """Return the cluster's revision, by a linearizable read that needs no key."""
+        return (await self._client.txn([], [])).revision
+
     async def listing(self, prefix: bytes) -> Listing:
         """
         Begin to list the keys with `prefix`.  Later pages are read at later revisions,

@@ -105,6 +105,20 @@ def test_a_new_user_has_the_permissions_of_its_role(root):
             assert root.run("get /app/k") == status
 
 
+def test_a_narrow_role_learns_the_revision_that_undoes_its_import(root, tmp_path):
+    (tmp_path / "a.env").write_text("A=1")
+    assert root.run("role grant app readwrite /A --exact") == 0
+    assert root.run("user add ann --role app", b"pear\n") == 0
+    root.become("ann", "pear")
+    revision = root.cluster.store.revision
+    assert root.json(f"import {tmp_path}/a.env")[0]["undo_revision"] == revision
+
+
+def test_all_takes_the_place_of_the_prefix(root):
+    assert root.run("role grant app read") == 2
+    assert root.json("role grant app read --all")[0]["prefix"] == ""
+
+
 @pytest.mark.parametrize(
     ("keys", "fields", "text"),
     [
@@ -116,7 +130,12 @@ def test_a_new_user_has_the_permissions_of_its_role(root):
     ],
 )
 def test_ranges(root, keys, fields, text):
-    assert root.run(f"role grant app read {keys}") == 0
+    grant = f"role grant app read {keys}"
+    needs_all = keys in ("", "/a --end=")
+    assert root.run(grant if needs_all else f"{grant} --all") == 2
+    assert "--all" in root.error
+    assert root.json("role get app")[0]["permissions"] == []
+    assert root.run(f"{grant} --all" if needs_all else grant) == 0
     assert root.json("role get app")[0]["permissions"] == [
         {"permission": "read", **fields}
     ]

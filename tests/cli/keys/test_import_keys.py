@@ -79,7 +79,9 @@ def test_only_differences_are_written(pair: Pair) -> None:
     pair.put(pair.here, k005=b"other", k006=b"\xff", own=b"kept")
     done = pair.copy()
     own = {"surplus": 1, "remaining": [b"own"]}
-    assert done == Summary(revision=121, written=119, unchanged=1, **own)
+    assert done == Summary(
+        revision=121, undo_revision=4, written=119, unchanged=1, **own
+    )
     expected = {name.encode(): b"\xff" for name in names}
     assert pair.there() == {**expected, b"own": b"kept"}
     revision = pair.here.store.revision
@@ -90,8 +92,9 @@ def test_only_differences_are_written(pair: Pair) -> None:
 def test_watches_of_the_source_are_told_to_list_again(pair):
     pair.put(pair.source, a=b"1", b=b"2")
     done = pair.copy(advance=True)
-    assert "is discarded" in pair.session.errors.getvalue()
+    assert "is advanced" in pair.session.errors.getvalue()
     store = pair.here.store
+    assert done.undo_revision == store.compacted_revision
     assert store.get(b"a").create_revision > done.revision + 10**9
     watch = pair.session.client.watch(since=done.revision)
     with pytest.raises(Compacted):
@@ -106,17 +109,56 @@ def test_a_dry_run_keeps_the_history(pair):
     pair.put(pair.source, a=b"1")
     assert pair.copy(advance=True, dry_run=True).written == 1
     assert pair.here.store.revision == 1
-    assert "discards the cluster's history" in pair.session.errors.getvalue()
+    assert "would advance the revision" in pair.session.errors.getvalue()
 
 
-def test_keys_are_copied_although_the_revision_may_not_be_advanced(pair):
-    async def refuse(revision, advance):
-        raise Refused("not available until all members are upgraded")
-
-    pair.session.client.compact = refuse
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_a_cluster_with_history_is_not_advanced(pair, dry_run):
     pair.put(pair.source, a=b"1")
-    assert pair.copy(advance=True).written == 1
-    assert "kvdbctl compact --advance 2000000000" in pair.session.errors.getvalue()
+    pair.put(pair.here, own=b"1")
+    with pytest.raises(Refused, match="would discard the history") as raised:
+        pair.copy(advance=True, dry_run=dry_run)
+    assert "--keep-history" in raised.value.hint
+    assert raised.value.hint.endswith("kvdbctl compact --advance 2000000000")
+    assert (pair.there(), pair.here.store.revision) == ({b"own": b"1"}, 2)
+    pair.source.run(pair.session.client.compact(2000000000, advance=True))
+    pair.put(pair.here, own=b"2")
+    assert pair.copy(advance=True, dry_run=dry_run).written == 1
+    assert pair.here.store.compacted_revision == 2000000000
+
+
+def test_a_cluster_whose_history_is_empty_is_advanced(pair):
+    pair.put(pair.source, a=b"1")
+    pair.put(pair.here, own=b"1")
+    pair.here.compact(2)
+    assert pair.copy(advance=True).undo_revision == 2000000000
+
+
+def test_a_member_that_lags_does_not_make_the_cluster_look_new(pair):
+    new = pair.source.run(pair.session.client.status())
+
+    async def status():
+        return new
+
+    pair.session.client.status = status
+    pair.put(pair.here, own=b"1")
+    with pytest.raises(Refused, match="would discard the history"):
+        pair.copy(advance=True)
+
+
+@pytest.mark.parametrize(
+    ("call", "error", "raised"),
+    [("compact", Forbidden, Refused), ("status", Unavailable, Unavailable)],
+)
+def test_nothing_is_written_if_the_revision_is_not_advanced(pair, call, error, raised):
+    async def fail(*_, **__):
+        raise error("the reason")
+
+    setattr(pair.session.client, call, fail)
+    pair.put(pair.source, a=b"1")
+    with pytest.raises(raised, match="the reason"):
+        pair.copy(advance=True)
+    assert pair.here.store.revision == 1
 
 
 def test_a_prefix_is_replaced(pair: Pair) -> None:
@@ -235,7 +277,7 @@ def test_delete_spares_keys_that_are_written_meanwhile(pair, monkeypatch):
         for key in ("a", "y"):  # one that has been listed, and one that will be
             await pair.session.client.put(key, b"new")
 
-    done = copy_pages(pair, {b"c": b""}, write, {b"e": b""}, delete=True, advance=True)
+    done = copy_pages(pair, {b"c": b""}, write, {b"e": b""}, delete=True)
     assert (done.surplus, done.deleted, done.remaining) == (6, 4, [b"a", b"y"])
     assert list(pair.there()) == [b"a", b"c", b"e", b"y"]
 
@@ -247,6 +289,7 @@ def test_a_key_that_gets_a_lease_meanwhile_is_kept(pair, size):
 
     done = copy_pages(pair, {b"a": b""}, lock, {b"b": bytes(size)})
     assert (done.written, done.live_leases.names) == (1, [b"b"])
+    assert tell(pair.session, done) == 3
     assert pair.there() == {b"a": b"", b"b": b"held"}
 
 
@@ -268,6 +311,7 @@ def test_a_source_that_fails_deletes_nothing(pair):
     pair.put(pair.here, **before)
     with pytest.raises(Unavailable):
         copy_pages(pair, {b"b": b""}, fail, delete=True)
+    assert "roll back to --revision 121 to undo" in pair.session.errors.getvalue()
     with pytest.raises(UnexpectedResponse, match="out of order: a000 follows b"):
         copy_pages(pair, {b"b": b""}, {b"a000": b""}, delete=True)
     assert len(pair.there()) == len(before)
@@ -283,7 +327,9 @@ def test_a_user_who_may_not_list_the_prefix(pair):
     pair.put(pair.here, a=b"1", c=b"3")
     with pytest.raises(Forbidden):
         pair.copy(delete=True)
-    assert pair.copy() == Summary(revision=3, written=1, unchanged=1, surplus=None)
+    assert pair.copy() == Summary(
+        revision=3, undo_revision=3, written=1, unchanged=1, surplus=None
+    )
     assert list(pair.there()) == [b"a", b"b", b"c"]
 
 
@@ -302,6 +348,7 @@ def test_the_summary_in_json(pair: Pair) -> None:
     assert json.loads(out.getvalue()) == {
         "read": 3,
         "revision": 5,
+        "undo_revision": None,
         "written": 2,
         "unchanged": 1,
         "leased": 0,
