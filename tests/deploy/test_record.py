@@ -122,3 +122,10 @@ def test_no_mistake_is_described_in_pythons_words(tmp_path, record, value):
     assert " is damaged: port is missing" in messages
     assert " is damaged: a machine's peer-port is missing" in messages
     assert not [one for one in messages if re.search(r"class|object|_|\(got|<", one)]
+
+
+def test_a_syntax_error_gets_its_hint(tmp_path):
+    path = tmp_path / "cluster.toml"
+    path.write_text('certificate-names =\xa0["db.test"]\n', "utf-8")
+    with pytest.raises(DeployError, match=r"invalid TOML.*U\+00A0"):
+        read_record(path)

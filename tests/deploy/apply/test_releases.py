@@ -75,7 +75,7 @@ def test_a_source_in_an_unknown_home_does_not_exist(tmp_path):
 
 
 def test_a_named_source_must_exist_and_old_wheels_are_deleted(site):
-    with pytest.raises(DeployError, match="does not exist"):
+    with pytest.raises(DeployError, match=r"does not exist.*--source kvdbctl"):
         site.apply(None, is_source_named=True)
     for number in range(MAX_KEPT_WHEELS):
         (site.admin_path / f"releases/{number}").mkdir()
