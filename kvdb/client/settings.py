@@ -85,7 +85,8 @@ class Settings(ProcessLocal):
             the profile of `kvdbctl` for endpoints, TLS, credentials and the timeout.
             The default is `http://127.0.0.1:12380`.
         @param profile: a profile file, or a directory that holds `profile.toml`.  Other
-            arguments take precedence over it.
+            arguments take precedence over it.  If `KVDB_ENDPOINTS` has other endpoints,
+            the profile takes precedence over the variables.
         @param tls: the trusted CAs and the client certificate for `https` endpoints;
             by default, the system's CAs.
         @param timeout: seconds for a call, including all attempts; by default, 10.

@@ -40,7 +40,9 @@ class Member:
         self.file = directory / "password"
         self.file.write_text("root\n")
         profile = directory / "profile.toml"
-        profile.write_text('user = "root"\npassword-file = "password"\n')
+        profile.write_text(
+            f'endpoints = "{member.url}"\nuser = "root"\npassword-file = "password"\n'
+        )
         self.client = cluster.client(profile=profile)
 
     def change_password(self, file_after=None):
