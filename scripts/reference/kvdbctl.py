@@ -129,7 +129,7 @@ def _options(command: click.Command) -> str:
 
 
 def _option(option: click.Option, command: click.Command) -> str:
-    name = ", ".join(sorted(option.opts, key=len))
+    name = ", ".join(sorted(option.opts, key=len) + option.secondary_opts)
     if not option.is_flag:
         name += f" {_metavar(option)}"
     assert option.help, f"{command.name} {name} has no help"

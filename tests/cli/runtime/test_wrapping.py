@@ -10,7 +10,8 @@ import sys
 
 import pytest
 
-from kvdb.cli.main import read
+from kvdb.cli.keys.locks import lock
+from kvdb.cli.keys.run.command import run
 from tests.support.kvdbctl import KVDBCTL
 from tests.support.processes import PATIENCE, until
 
@@ -139,18 +140,19 @@ def test_a_preloaded_library_may_handle_signals(kvdb_member, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("line", "named"),
+    ("own", "command"),
     [
-        ("run --env /a echo --timeout 120 x --stale", "--timeout, --stale"),
-        ("run --env=/a echo --user=secret", "--user"),
-        ("run --env /a -- echo --timeout 120", ""),
-        ("run --env -- --timeout 1 echo", ""),
-        ("lock /l echo --ttl 30", "--ttl"),
-        ("lock /l --ttl 30 echo", ""),
-        ("lock /l echo -- --ttl 30", ""),
+        ("run --env /a", "echo --timeout 120 x --stale"),
+        ("run --env=/a --stale", "echo --user=secret --json -h"),
+        ("run --env /a --", "echo --timeout 120"),
+        ("run --env -- --timeout 1", "echo a -- b"),
+        ("lock /l", "echo --ttl 30 --unknown"),
+        ("lock /l --ttl 30 --shared", "echo --help"),
+        ("lock --wait 0 -", "echo -- --ttl 30"),
+        ("lock -- -l", "echo --"),
     ],
 )
-def test_options_after_the_first_word_are_named(capsys, line, named):
-    read(line.split(), None)
-    warning = capsys.readouterr().err
-    assert f"command: {named}. Put --" in warning if named else not warning
+def test_options_end_at_the_first_word_of_the_command(own, command):
+    name, *words = f"{own} {command}".split()
+    context = {"lock": lock, "run": run}[name].make_context(name, words)
+    assert context.params["command"] == tuple(command.split())

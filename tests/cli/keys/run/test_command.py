@@ -72,6 +72,15 @@ def test_names_and_precedence(shell, monkeypatch):
     assert "DB_READ_HOST" not in os.environ
 
 
+@pytest.mark.parametrize(
+    ("prefix", "expected"),
+    [("/web", "A"), ("/web/", "A"), ("/web2", "B"), ("/web_", "C")],
+)
+def test_a_prefix_covers_no_neighbour(shell, prefix, expected):
+    put(shell, {"/web": "0", "/web/A": "1", "/web2/B": "1", "/web_C": "1"})
+    assert run(shell, f"--env {prefix}") == (42, {expected: "1"})
+
+
 def test_both_spellings_of_a_name_keep_their_values(shell):
     put(shell, {"/a/my_proxy": "1", "/a/MY_PROXY": "2"})
     assert run(shell, "--env /a/") == (42, {"my_proxy": "1", "MY_PROXY": "2"})
@@ -185,7 +194,8 @@ def test_only_the_first_write_replaces_the_key_of_another(shell, monkeypatch):
         ("/a/db=1 /a/DB=2 /b/DB=3", "", "DB=3 db=3"),
         ("/a/user=1", "USER=2", "USER=2 user=1"),
         ("/a/no_proxy=1", "no_proxy=2", "NO_PROXY=1 no_proxy=2"),
-        ("/a/db_port=1", "DB_PORT=tcp://x", "DB_PORT=tcp://x db_port=1"),
+        ("/a/db_port=1", "DB_PORT=tcp://x", "DB_PORT=1 db_port=1"),
+        ("/a/db-port=1", "DB_PORT=udp://x B_PORT=tcp://x", "DB_PORT=1 B_PORT=tcp://x"),
         ("/a/db_port=1", "DB_PORT=2", "DB_PORT=2 db_port=2"),
         ("/a/= /a/db/= /a/db/x=1 /a/E=", "", "DB_X=1 E="),
     ],
