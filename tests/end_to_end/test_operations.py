@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -20,6 +21,7 @@ from tests.support.processes import until
 BACKUP = "docs/guides/backup.md"
 RESTORE = "docs/guides/restore-by-hand.md"
 REFERENCE = "docs/reference/backups.md"
+RETIRED = "kvdb-machine-0123456789abcdef"
 
 
 def back_up(cluster: GuideCluster) -> None:
@@ -39,6 +41,10 @@ def back_up(cluster: GuideCluster) -> None:
     moment = datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=1)
     until(lambda: datetime.now(UTC) >= moment, "the next second has begun")
     cluster.replaced["2026-12-17T09:30:00Z"] = f"{moment:%FT%TZ}"
+    # The file gets the users from before the replacement of a machine.
+    newest = re.findall(r"kvdb-machine-\w+", cluster.run("kvdbctl user list"))[-1]
+    cluster.run(f"kvdbctl user add {RETIRED} --no-password --role root")
+    cluster.run(f"kvdbctl user delete {newest}")
     cluster.type(BACKUP, "Take a backup file", "Encrypt backups")
     cluster.shell.environment |= key.environ
     cluster.type(BACKUP, "Check the backup")
@@ -51,7 +57,16 @@ def restore(cluster: GuideCluster) -> None:
     cluster.run("rm -r kvdb-cluster/kvdb-db1/data")
     for number in MACHINES:
         cluster.type_on(number, RESTORE, "Restore a file", "Start the members")
-    cluster.run("kvdbctl apply")
+    cluster.run("kvdbctl health --wait 40")
+    check = "kvdbctl status --check || echo failed"
+    found = cluster.run(check)
+    delete, add = re.findall(r": run (.* user .*)", found)
+    assert delete.endswith(f"delete {RETIRED}") and "failed" in found
+    cluster.run(delete, add)
+    until(lambda: "failed" not in cluster.run(check), "all is well")
+    cluster.type(RESTORE, "Correct the users")
+    for number in MACHINES:
+        cluster.run(f"kvdbctl --profile kvdb-cluster/kvdb-db{number} user list")
     assert "blue" in cluster.run("kvdbctl get /config/colour")
 
 
