@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -66,3 +67,24 @@ def newest_backup(directory: Path) -> Path | None:
             " newest is unknown: name one of its files"
         )
     return found[-1][2] if found else None
+
+
+def newest_if_encrypted(directory: Path) -> Path | None:
+    """
+    Return the newest backup in `directory` if it is encrypted, and otherwise None.
+    Among several clusters, the one with the latest time in a name counts.
+
+    @raise OSError: the directory cannot be listed.
+    """
+    paths = sorted(p for p in directory.iterdir() if BACKUP_NAME.fullmatch(p.name))
+    if not any(path.suffix == ".age" for path in paths):
+        return None
+    found = []
+    for path in paths:
+        # An unreadable or damaged file does not show that the encryption has ended.
+        with suppress(OSError):
+            cluster, index = place_of(path)
+            if index or path.suffix == ".age":
+                found.append((cluster, index, path))
+    *_, newest = max(one for one in found if one[0] == found[-1][0])
+    return newest if newest.suffix == ".age" else None

@@ -45,7 +45,8 @@ class Notice(Enum):
     @cvar LOST: the history was begun, or begun again, because the backups had vanished.
     @cvar FORKED: the history was begun because a copy of the cluster wrote to another.
     @cvar SHARED: a copy of the cluster has left this history.
-    @cvar PLAIN: the history continues an encrypted backup without encryption.
+    @cvar PLAIN: a release up to 0.12.0 has continued an encrypted backup without
+        encryption.  The history takes only encrypted objects while this notice exists.
     """
 
     LOST = "lost"

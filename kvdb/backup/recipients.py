@@ -22,6 +22,7 @@ from attrs import frozen
 
 from kvdb.backup.catalog import list_fulls
 from kvdb.backup.encryption import AGE_MAGIC
+from kvdb.backup.file_format import BACKUP_MAGIC
 from kvdb.backup.histories import folder_of
 from kvdb.backup.names import RECIPIENTS
 from kvdb.backup.pieces import PieceFile
@@ -29,7 +30,8 @@ from kvdb.backup.storage.encrypted import EncryptedStorage
 from kvdb.backup.storage.interface import MissingObject, Storage
 
 UNENCRYPTED: Final = "none"
-"""Stands for the hash of the keys if there are none."""
+"""What releases up to 0.12.0 recorded in place of the hash when they continued an
+encrypted history without keys."""
 
 
 @frozen(slots=True)
@@ -49,7 +51,7 @@ class RecipientsRecord:
 def recipients_digest(recipients: Collection[str]) -> str:
     """Return a hash of public keys that does not depend on their order."""
     text = "\n".join(sorted({one.lower() for one in recipients}))
-    return hashlib.sha256(text.encode()).hexdigest() if text else UNENCRYPTED
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 def read_recipients(history: Storage) -> RecipientsRecord | None:
@@ -65,18 +67,30 @@ def write_recipients(history: Storage, record: RecipientsRecord) -> None:
     history.put(RECIPIENTS, f"{record.digest} {record.since_index}\n".encode())
 
 
+def recorded_encryption(history: Storage) -> bool | None:
+    """
+    Whether the record of `history` says that it is encrypted; None if there is none.  A
+    damaged record says so, because only a history that was encrypted has a record.
+    """
+    try:
+        return not history.get(RECIPIENTS).startswith(f"{UNENCRYPTED} ".encode())
+    except MissingObject:
+        return None
+
+
 def is_encrypted(place: Storage, name: str) -> bool | None:
     """
-    Whether the history `name` of `place` was last written with encryption; None if it
-    is empty.  This needs no private key.
+    Whether the history `name` of `place` was last written with encryption; None if
+    nothing in it shows that.  This needs no private key.
     """
     stored = place.inner if isinstance(place, EncryptedStorage) else place
     history = folder_of(stored, name)
-    if (record := read_recipients(history)) is not None:
-        return record.digest != UNENCRYPTED
+    if (recorded := recorded_encryption(history)) is not None:
+        return recorded
     fulls = list_fulls(history)
-    fulls = [one for one in fulls if not one.is_saved_by_hand] or fulls
-    if not fulls:
-        return None
-    with io.BufferedReader(PieceFile(history.stream(fulls[-1].name))) as file:
-        return file.read(len(AGE_MAGIC)) == AGE_MAGIC
+    for full in reversed([one for one in fulls if not one.is_saved_by_hand] or fulls):
+        with io.BufferedReader(PieceFile(history.stream(full.name))) as file:
+            start = file.read(len(AGE_MAGIC))
+        if start.startswith((AGE_MAGIC, BACKUP_MAGIC)):  # otherwise it is damaged
+            return start == AGE_MAGIC
+    return None

@@ -10,7 +10,6 @@ from kvdb.backup.link import SAVED_CHAIN, first_link
 from kvdb.backup.names import Full
 from kvdb.backup.owner import Owner, read_layout
 from kvdb.backup.place import Claimant, Place
-from kvdb.backup.recipients import is_encrypted
 from kvdb.backup.storage.encrypted import EncryptedStorage
 from kvdb.backup.storage.interface import Storage, StorageError
 from kvdb.offline.backups.archive import ARCHIVE_READ_BYTES, verify
@@ -66,7 +65,7 @@ def upload(
             f"{storage.url} has several histories of this cluster: save to a file"
         )
     is_plain = isinstance(storage, EncryptedStorage) and not storage.recipients
-    if is_plain and is_encrypted(storage, claim.history):
+    if is_plain and place.requires_encryption():
         raise StorageError(
             f"nothing was stored, because the backup in {place.writer.storage.url} is"
             " encrypted: give its public key with --recipient"

@@ -97,9 +97,11 @@ class BackupProgress(RaftObserver):
         if not self.is_on:
             return
         for member, age, report in self._other_reports():
-            if report is None or report.url_digest != self._digest:
-                continue
             is_leader = member == self.raft.leader
+            if report is None or report.url_digest != self._digest:
+                if is_leader:
+                    self.error = ""  # it was that of an earlier leader
+                continue
             if report.history and (is_leader or not self.history):
                 self.history = report.history
             if is_leader:

@@ -1,16 +1,23 @@
 """Changes of the keys to which a continuous backup is encrypted."""
 
+import io
+import threading
+
 import pytest
+from twisted.logger import capturedLogs, formatEvent
 
 from kvdb.backup.encryption import Identities
-from kvdb.backup.file_format import BadBackup
-from kvdb.backup.histories import read_histories
+from kvdb.backup.file_format import BACKUP_MAGIC, BadBackup
+from kvdb.backup.histories import Notice, read_histories
 from kvdb.backup.link import SAVED_CHAIN, first_link
 from kvdb.backup.owner import Owner
 from kvdb.backup.place import Claimant, Place, VolatileNotes
+from kvdb.backup.segment import BACKUP_SEGMENT_MAGIC
 from kvdb.backup.storage.encrypted import EncryptedStorage
-from kvdb.backup.storage.interface import MissingKey
+from kvdb.backup.storage.interface import MissingKey, StorageError
+from kvdb.cli.files.snapshot_upload import upload
 from kvdb.node.backup import shipper
+from tests.backup.memory import MemoryStorage
 from tests.backup.shipped import restored
 from tests.node.backup.backed_up import BackedUp
 from tests.node.backup.reporting import warns
@@ -101,45 +108,125 @@ def test_a_stopping_predecessor_adds_nothing_for_the_old_key(old, new, monkeypat
     assert restored(opened(cluster, new)) == cluster.state()
 
 
-def test_one_member_without_a_key_does_not_store_everything_in_plain(old, monkeypatch):
-    monkeypatch.setattr(shipper, "DISAGREEMENT_SECONDS", 0)
+REFUSAL = "give every member --backup-recipient"
+
+
+def plain_objects(cluster):
+    objects = cluster.place.objects.items()
+    magics = BACKUP_MAGIC, BACKUP_SEGMENT_MAGIC
+    return {name for name, data in objects if data.startswith(magics)}
+
+
+def test_a_leader_without_a_key_stores_nothing_and_its_successor_catches_up(old):
     cluster = BackedUp(3, key=old)
     cluster.back_up()
     cluster.lead(2)
     cluster.reopen(1, ())
     cluster.wait(1)
-    cluster.lead(1)
-    cluster.back_up()
-    assert fulls(cluster) == 1
-    assert warns(cluster.leader(), "UNENCRYPTED")
+    with capturedLogs() as events:
+        cluster.lead(1)
+        for _ in range(3):
+            cluster.back_up()
+    assert sum(REFUSAL in formatEvent(one) for one in events) == 1
+    assert warns(cluster.leader(), REFUSAL)
     cluster.lead(2)
     cluster.back_up()
-    assert not warns(cluster.leader(), "UNENCRYPTED")
+    assert not any(warns(node, REFUSAL) for node in cluster.nodes())
+    assert not plain_objects(cluster) and fulls(cluster) == 1
+    assert restored(cluster.readable) == cluster.state()
 
 
-@pytest.mark.parametrize("has_record", [True, False])
-def test_the_end_of_encryption_is_warned_of_until_it_is_confirmed(old, has_record):
-    cluster = BackedUp(key=old)
+@pytest.mark.parametrize("record", ["whole", "absent", "damaged", "unreadable"])
+def test_encryption_does_not_end_by_a_restart(old, record, monkeypatch):
+    cluster = BackedUp(key=old, snapshot_count=10, max_unshipped_bytes=20_000)
     cluster.back_up()
-    if not has_record:
+    objects, get = cluster.place.objects, type(cluster.place).get
+
+    def failing_get(self, name):
+        if name.endswith("recipients"):
+            raise StorageError("it cannot be read")
+        return get(self, name)
+
+    if record == "absent":
         remove(cluster, "recipients")
-    for _ in range(2):
-        cluster.reopen(1, ())
-        cluster.back_up()
-        assert warns(cluster.leader(), "UNENCRYPTED")
-    assert restored(cluster.place) == cluster.state()
-    remove(cluster, ".plain")
+    elif record == "damaged":
+        objects.update({n: b"" for n in objects if n.endswith(("recipients", ".kvdb"))})
+    elif record == "unreadable":
+        monkeypatch.setattr(type(cluster.place), "get", failing_get)
     cluster.reopen(1, ())
     cluster.back_up()
+    cluster.write(100, size=1000)
+    cluster.wait(1)
+    leader = cluster.leader()
+    assert warns(leader, "cannot be read" if record == "unreadable" else REFUSAL)
+    assert leader.log.first_index() > 50
+    cluster.result(leader.finish_backup())
+    assert not plain_objects(cluster)
+
+
+def test_a_stopping_leader_notices_that_encryption_was_turned_on(old):
+    cluster = BackedUp(3, check_seconds=60.0)
+    cluster.lead(1)
+    cluster.back_up()
+    cluster.reopen(2, (old.public,))
+    cluster.wait(1)
+    cluster.lead(2)
+    cluster.back_up()
+    before = plain_objects(cluster)
+    cluster.lead(1)
+    cluster.back_up()
+    cluster.result(cluster.leader().finish_backup())
+    assert plain_objects(cluster) == before
+
+
+@pytest.mark.parametrize("remedy", ["a key", "removing the notice"])
+def test_a_history_that_an_earlier_release_continued_without_a_key(old, remedy):
+    cluster = BackedUp()
+    cluster.back_up()
+    [history], stored = read_histories(cluster.place), cluster.state()
+    notice = Notice.PLAIN.object_name(history.name)
+    cluster.place.put(notice, b"\n")
+    history.storage.put("recipients", b"none 1\n")
+    cluster.reopen(1, ())
+    cluster.back_up()
+    assert warns(cluster.leader(), REFUSAL)
+    assert restored(cluster.place) == stored
+    if remedy == "a key":
+        cluster.reopen(1, (old.public,))
+    else:
+        cluster.place.delete([notice])
+    cluster.back_up()
     assert not warns(cluster.leader(), "backup")
+    assert notice not in cluster.place.objects
+    assert restored(opened(cluster, old)) == cluster.state()
 
 
-def test_a_restored_cluster_without_the_key_is_warned_of(old):
+def test_restored_clusters_without_the_key_store_nothing(old):
     cluster = BackedUp(key=old)
     cluster.back_up()
-    place = Place(cluster.place, VolatileNotes(cluster.leader().store.cluster_id))
-    claimant = Claimant(recipients=())
-    assert "UNENCRYPTED" in place.claim(Owner(7, frozenset({7})), claimant).notice
+    origin = cluster.leader().store.cluster_id
+    for cluster_id in 7, 8:  # the second descends from the first, which stored nothing
+        place = Place(cluster.place, VolatileNotes(origin))
+        owner = Owner(cluster_id, frozenset({cluster_id}))
+        with pytest.raises(StorageError, match=REFUSAL):
+            place.claim(owner, Claimant(recipients=()))
+        origin = cluster_id
+    assert restored(cluster.readable) == cluster.state()
+    assert not place.claim(owner, Claimant(recipients=(old.public,))).notice
+
+
+def test_a_restored_cluster_gets_no_unencrypted_backup_by_hand(old):
+    cluster = BackedUp(key=old)
+    cluster.back_up()
+    leader = cluster.leader()
+    file = io.BytesIO(b"".join(leader.open_backup().pieces))
+    place = MemoryStorage()
+    Place(place).claim(Owner(7, frozenset({7})), Claimant(recipients=(old.public,)))
+    owner = Owner.of(leader.store.cluster_id, leader.store.members.values())
+    Place(place, VolatileNotes(7)).claim(owner, Claimant())
+    storage = EncryptedStorage(place, Identities(""))
+    with pytest.raises(StorageError, match="--recipient"):
+        upload(file, storage, lambda done: None, threading.Event())
 
 
 @pytest.mark.parametrize("loss", ["key", "full backup", "segment"])
