@@ -4,6 +4,7 @@ import pytest
 
 from kvdb.database import NotCapable, Unavailable
 from kvdb.health import Condition
+from kvdb.node.members.capabilities import MEETING_SECONDS
 from kvdb.store.commands import Put
 from kvdb.store.releases import MIN_VERSION
 from kvdb.store.store_state import STORE_FORMAT
@@ -82,3 +83,10 @@ def test_the_format_rises_once_the_old_member_is_upgraded_or_removed(is_removed)
         cluster.machines[3].start()
     cluster.until(lambda: formats(cluster) == {STORE_FORMAT}, 3)
     cluster.until(lambda: all(node.is_ready() for node in cluster.nodes()), 3)
+
+
+def test_a_joining_member_waits_from_when_it_has_data():
+    cluster = Cluster(3, is_earlier=True)
+    joiner = cluster.add(4).start()
+    cluster.run(2 * MEETING_SECONDS)
+    assert not joiner.capabilities.has_waited
