@@ -1,15 +1,11 @@
 """
 The bcrypt hashes of users that were restored from etcd.
 
-Earlier releases can parse only scrypt hashes, and one of them may join a restored
-cluster.  So a bcrypt hash is stored in the syntax of a scrypt hash
-(`kvdb.access.secrets`)::
+Stores and backups hold a bcrypt hash in the syntax of a scrypt hash
+(`kvdb.access.secrets`), so that it needs no format of its own::
 
     $2a$10$<22 characters of salt><31 characters of checksum>
     |------ scrypt's salt -------||-- scrypt's hash, and a zero byte
-
-An earlier release sees a valid hash that no password matches.  It refuses the user's
-password, and accepts the user's tokens and certificates.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ How a joining member finds its id, when all it knows is its peer URL.
 Every member dials every other one, and names the member that it expects in its HELLO.
 So the joining member listens at its URL, and takes each HELLO as an offer of an id.  It
 then dials the members that made the offers and introduces itself under that id, which
-they check as in any handshake.  Without `--rejoin`, that works with every release.
+they check as in any handshake.
 
 Rules:
 

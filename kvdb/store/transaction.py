@@ -43,14 +43,14 @@ MAX_PUT_KEYS: Final = 16_384
 
 MAX_CHANGED_KEYS: Final = 1000
 """
-The maximum number of keys that one command may delete, and also set, until all members
-support the higher `MAX_DELETED_KEYS` and `MAX_PUT_KEYS` (`kvdb.store.releases`).
+The maximum number of keys that one command may delete, and also set, in an entry from
+before `kvdb.store.releases.LARGE_CHANGES`.
 """
 
 MAX_REPLACED_BYTES: Final = 8 << 20
 """
-The maximum bytes of records that one command may delete until all members support the
-higher `MAX_DELETED_BYTES`.  The last record may exceed it.
+The maximum bytes of records that one command may delete in an entry from before
+`kvdb.store.releases.LARGE_CHANGES`.  The last record may exceed it.
 """
 
 MAX_COMPARED_KEYS: Final = 50_000
