@@ -227,4 +227,5 @@ def _describe(tree: Kvdb, settings: Settings) -> Listening:
         same_ports=same_ports,
         ca_files=[path for path in ca_files if path],
         client_files=client_files,
+        login_suffices=tls is not None and not tls.client_cert_auth,
     )

@@ -33,6 +33,7 @@ class Listening(NamedTuple):
     @ivar ca_files: the files among which the CA of the member's certificate may be.
     @ivar client_files: a certificate and key to present to the member; empty unless the
         member requires a certificate from its clients.
+    @ivar login_suffices: whether accounts end that requirement.
     """
 
     url: str
@@ -41,3 +42,4 @@ class Listening(NamedTuple):
     same_ports: dict[str, str]
     ca_files: list[str]
     client_files: list[str]
+    login_suffices: bool

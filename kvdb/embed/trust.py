@@ -19,5 +19,8 @@ def client_settings(listening: Listening, given: dict[str, Any]) -> dict[str, An
 
     trusted = b"\n".join(Path(path).read_bytes() for path in listening.ca_files)
     own = [Path(path).read_bytes() for path in listening.client_files]
-    cert, key = own or (None, None)
+    # The clients' CA need not have signed the member's own certificate.
+    has_login = any(given.get(name) for name in ("user", "token"))
+    is_needed = own and not (has_login and listening.login_suffices)
+    cert, key = own if is_needed else (None, None)
     return {**given, "tls": TLS(cacert=trusted, cert=cert, key=key)}
