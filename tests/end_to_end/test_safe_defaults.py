@@ -49,6 +49,11 @@ task.react(put)
 
 ROOT = {"Authorization": "Basic " + b64encode(b"root:apple").decode()}
 KEY = json.dumps({"key": b64encode(b"/k").decode()})
+ENABLING = [
+    ("user/add", {"name": "root", "password": "apple"}),
+    ("user/grant", {"user": "root", "role": "root"}),
+    ("enable", {}),
+]
 GUARDED = [
     ("GET", "/k", None),  # the fast path
     ("PUT", "/k", "theirs"),
@@ -101,11 +106,7 @@ class Member:
             return self.ask("GET", "/_/ready")[0] == 200
 
     def enable_accounts(self, **how):
-        for path, body in (
-            ("user/add", {"name": "root", "password": "apple"}),
-            ("user/grant", {"user": "root", "role": "root"}),
-            ("enable", {}),
-        ):
+        for path, body in ENABLING:
             assert (
                 self.ask("POST", f"/v3/auth/{path}", json.dumps(body), **how)[0] == 200
             )
@@ -211,7 +212,7 @@ def test_every_client_shows_the_remedy(start):
 
 
 def test_a_given_address_serves_programs_but_no_foreign_page(start):
-    member = start("--listen-host", OWN)
+    member = start("--listen-host", OWN, "--allowed-origins", "http://app.example")
     browser = {"Accept-Language": "en"}
     node = {"Accept-Language": "*", "Sec-Fetch-Mode": "cors"}
     foreign = {"Host": "page.example:12380"}
@@ -225,6 +226,8 @@ def test_a_given_address_serves_programs_but_no_foreign_page(start):
     ):
         for request in GUARDED:
             assert member.ask(*request, foreign | page)[0] == 421, request
+    listed = {"Origin": "http://app.example"}
+    assert member.ask("GET", "/k", None, foreign | browser | listed)[0] == 200
     assert member.ask("GET", "/health", None, foreign | browser)[0] == 200
     member.enable_accounts()
     assert member.ask("GET", "/k", None, foreign | browser | ROOT)[0] == 200
@@ -266,6 +269,26 @@ def test_an_embedded_member_with_a_trusted_ca_serves_its_own_client(tmp_path):
         member.client().put("/k", "v")
         with pytest.raises(Forbidden, match="certificate"):
             member.client(tls=TLS.from_files(authority.path)).get("/k")
+
+
+def test_an_embedded_member_serves_its_own_login_beside_another_ca(tmp_path):
+    ours, theirs = (
+        Authority(tmp_path / "ours"),
+        Authority(tmp_path / "theirs", "theirs"),
+    )
+    own, pair = ours.issue("127.0.0.1"), theirs.issue("client.example")
+    context = ours.client_context()
+    context.load_cert_chain(pair.cert, pair.key)
+    with embed.start(
+        data_dir=tmp_path / "data",
+        cert_file=own.cert,
+        key_file=own.key,
+        trusted_ca_file=theirs.path,
+    ) as member:
+        for path, body in ENABLING:
+            url = f"{member.url}/v3/auth/{path}"
+            httpx.post(url, json=body, verify=context).raise_for_status()
+        member.client(user="root", password="apple").put("/k", "v")
 
 
 def test_a_peer_needs_a_certificate_from_the_trusted_ca(tmp_path):

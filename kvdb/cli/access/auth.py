@@ -9,6 +9,7 @@ import click
 from kvdb.cli.access.account_calls import Accounts, UsesAccessFile
 from kvdb.cli.runtime.options import Group
 from kvdb.cli.runtime.session import Session, short_job
+from kvdb.client.errors import ClientError
 
 
 @click.group("auth", cls=Group)
@@ -32,6 +33,11 @@ async def disable(session: Session) -> None:
     """Let every client that is served do everything.  Users and roles are kept."""
     await Accounts(session).change("disable")
     _show(session, is_enabled=False)
+    try:
+        await Accounts(session).are_enabled()
+    except ClientError as error:
+        # Without accounts, the member may no longer serve this very client.
+        session.note(f"warning: a further request has failed: {error}")
 
 
 @auth.command("rotate-key")

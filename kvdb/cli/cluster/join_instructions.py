@@ -156,7 +156,10 @@ def _plain_instructions(new: NewMember, uses_access_file: bool | None) -> Instru
         notes.append(f"the command needs a copy of the access file in {_ACCESS_FILE}")
     elif uses_access_file is None:
         notes.append("if the other members have --access-file, add it to the command")
-    notes.append(f"run this on {host}, with any tuning options of the other members:")
+    notes.append(
+        f"run this on {host}, with --listen-host and any tuning options if the other"
+        " members have them:"
+    )
     return Instructions(notes, [shlex.join(words)])
 
 
