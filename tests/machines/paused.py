@@ -6,6 +6,7 @@ option, go back, upgrade again, and finish.
 from __future__ import annotations
 
 import re
+import tomllib
 
 from tests.machines.site import ADMIN
 from tests.machines.steps import (
@@ -51,7 +52,7 @@ def try_release(site):
         assert count_upgraded() == 2
 
         options = {"max-value-bytes": 2000}
-        set_options(site, options | {"listen-host": "0.0.0.0"})
+        set_options(site, tomllib.loads(record.read_text())["options"] | options)
         site.options = dict.fromkeys(FOUNDERS, options)
         assert "is paused" in site.type(APPLY)
         assert count_upgraded() == 2
