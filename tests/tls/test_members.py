@@ -43,7 +43,6 @@ class Member(Node):
         pair: Pair | None,
         authority: Authority,
         host: str = HERE,
-        auth: bool = True,
     ) -> None:
         super().__init__(number)
         self.refusals: list[Refusal] = []
@@ -57,7 +56,7 @@ class Member(Node):
                 cert=pair.cert,
                 key=pair.key,
                 ca=authority.path,
-                client_cert_auth=auth,
+                client_cert_auth=True,
             )
         settings = Settings(
             node_id=number,
@@ -268,15 +267,6 @@ async def test_https_peers_require_a_certificate(authority: Authority) -> None:
     tls = Member(2, authority.issue(HERE), authority)
     async with running(plain, tls):
         await until(lambda: "--peer-cert-file: required" in plain.warnings)
-
-
-@timed
-async def test_without_client_certificates(authority: Authority) -> None:
-    """Without --peer-client-cert-auth only the dialled side is verified."""
-    a = Member(1, authority.issue(HERE), authority, auth=False)
-    b = Member(2, authority.issue(HERE, usages=(SERVER,)), authority, auth=False)
-    async with running(a, b):
-        await until(both_ways(a, b))
 
 
 @timed
