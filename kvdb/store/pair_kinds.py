@@ -13,7 +13,8 @@ history (`kvdb.store.snapshots.backup_view`).
 
 Rules:
 
-* each record is of one kind: no prefix begins with another one;
+* each record is of one kind: no prefix begins with another one, except that ``mih``
+  begins with ``mi``, so that release 0.12.0 accepts it;
 * a store with a record of an unknown kind comes from a later release, and is refused so
   that no copy silently drops the record;
 * what a new cluster takes over is a function of the records alone, so all of its
@@ -49,6 +50,7 @@ from kvdb.store.commands import Member, Record
 from kvdb.store.engine.base import Engine, Pair
 from kvdb.store.history import decode_events_name, decode_history_key
 from kvdb.store.leases import Lease, attachment, decode_lease, encode_lease
+from kvdb.store.log_checksum import CHECKSUM_KEY, decode_checksum
 from kvdb.store.membership.replacements import decode_replacement
 from kvdb.store.pair_checks import Beside
 from kvdb.store.store_state import BOOTSTRAP_INDEX, StoreFormatError, decode_state
@@ -99,7 +101,8 @@ class PairKind(Generic[T]):
 
     def scan(self, engine: Engine) -> Iterator[Pair]:
         """Yield the key and value of every record of this kind in `engine`."""
-        return engine.scan(self.prefix, _prefix_end(self.prefix))
+        end = CHECKSUM_KEY if self.prefix == b"mi" else _prefix_end(self.prefix)
+        return engine.scan(self.prefix, end)
 
 
 # What a new cluster takes over.
@@ -259,6 +262,13 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         None,
     ),
     PairKind(
+        CHECKSUM_KEY,
+        "checksum of entries",
+        "kvdb.store.log_checksum",
+        lambda _, value: decode_checksum(value),
+        None,
+    ),
+    PairKind(
         b"ms",
         "state",
         "kvdb.store.store_state",
@@ -353,7 +363,7 @@ def kind_of(key: bytes) -> PairKind[Any]:
 
     @raise StoreFormatError: the kind is unknown, so a later release wrote the record.
     """
-    kind = _BY_PREFIX.get(key[:1]) or _BY_PREFIX.get(key[:2])
+    kind = _BY_PREFIX.get(key[:1]) or _BY_PREFIX.get(key[:3]) or _BY_PREFIX.get(key[:2])
     if kind is None:
         raise StoreFormatError(
             f"the store has data of kind 0x{key[:2].hex()}, which this release of kvdb"
