@@ -140,7 +140,6 @@ def alarms(own: StatusSources, reports: Reports) -> Iterator[str]:
     """
     Yield a sentence for each fault of this member or cluster that needs an operator.
     """
-    yield from reports.alarms
     yield from own.health.alarms()
     # A write may find the disk full before the next tick reports that as a condition.
     is_full = own.health.conditions.keys() & {Condition.NO_SPACE, Condition.DISK_FULL}

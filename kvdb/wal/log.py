@@ -137,7 +137,7 @@ class WalIdentity:
         process starts, so that the release that created it can read it.
     @ivar is_older_copy: the reason for `diverged` is that the data is an older copy,
         which `--rejoin` may replace.
-    @ivar has_conflict: a leader has contradicted entries that are committed in this
+    @ivar has_conflict: others have contradicted entries that are committed in this
         log, which may thus be their last copy.
     @ivar is_rejoining: the log has no member id yet, and its process has learned that
         its cluster exists, so it must not found one.

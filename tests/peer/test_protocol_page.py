@@ -140,6 +140,7 @@ def test_report():
         history=HistoryReport(24, 25),
         leader_priority=26,
         chosen_term=27,
+        checksums=((28, 29),),
         backup=BackupReport(
             url_digest=17,
             index=18,
@@ -186,6 +187,7 @@ def test_report():
         "length of the name of the backup's history": b"ours",
         "its `--leader-priority": 26,
         "the term whose leader": 27,
+        "number of checksums": [28 << 64 | 29],
     }
     assert laid_out("Reports", values) == encode_report(report)
 

@@ -84,7 +84,7 @@ class RefusedMembers:
         self._reasons = {n: reasons[n] for n in self.store.members if n in reasons}
 
     def note_conflict(self, node_id: int) -> None:
-        """Remember that a leader has contradicted the committed entries of a member."""
+        """Remember that others have contradicted the committed entries of a member."""
         self.note(node_id, _CONFLICT)
 
     def warnings(self) -> Iterator[str]:

@@ -114,7 +114,7 @@ class Case:
 CONFLICT: Final = Case(
     "conflict",
     Ruling.AS_USUAL,
-    "A leader has contradicted entries that are committed in the directory.",
+    "Other members have contradicted entries that are committed in the directory.",
     lambda facts: facts.request.has_conflict,
 )
 

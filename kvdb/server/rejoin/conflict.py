@@ -1,5 +1,5 @@
 """
-Tells the other members that a leader has contradicted this member's committed entries.
+Tells the other members that they have contradicted this member's committed entries.
 
 Such a member exits, and refuses every later start.  The others serve on without those
 entries, so only their status can tell an operator that acknowledged writes are missing.
@@ -26,7 +26,7 @@ TELL_SECONDS: Final = 2.0
 def why_refused(data_dir: str) -> str:
     """Return the message with which a start on a conflicting directory ends."""
     return (
-        f"{data_dir} has committed entries that the leader's log has contradicted, so"
+        f"{data_dir} has committed entries that other members have contradicted, so"
         " it may hold the last copy of acknowledged writes.  No member starts on it:"
         f" see {manual_page('guides/troubleshooting.md', 'Conflicting members')}"
     )

@@ -260,7 +260,7 @@ def meet_an_old_member(cluster, leader, node):
 
 def diverge(cluster, leader, node):
     node.stop = lambda why, status: None  # its clients' connections are still open
-    node.reports.diverged("its data has diverged")
+    node.stops.diverged("its data has diverged")
     return node
 
 
