@@ -413,6 +413,49 @@ MUTANTS: Final = (
         "pass",
         tests=f"{_CONNECTIONS} -k bad_member",
     ),
+    # The checksum of the applied entries.
+    Mutant(
+        "checksum: an outdated record is believed",
+        "store/log_checksum.py",
+        "value if low_index == index & _LOW_BITS else None",
+        "value",
+        tests="tests/store/test_log_checksum.py",
+    ),
+    Mutant(
+        "checksum: it is not stored",
+        "store/store.py",
+        "self.log_checksum.save(self._batch)",
+        "pass",
+        tests="tests/store/test_log_checksum.py",
+    ),
+    Mutant(
+        "checksum: it leaves out the data of entries",
+        "store/store.py",
+        "self.log_checksum.fold(index, term, entry.data)",
+        'self.log_checksum.fold(index, term, b"")',
+        tests="tests/simulation/test_accidents.py -k used_twice",
+    ),
+    Mutant(
+        "checksum: half of the voters count as a majority",
+        "node/health/divergence.py",
+        "if 2 * count > len(voters)",
+        "if 2 * count >= len(voters)",
+        tests="tests/simulation/test_divergence.py -k without_a_majority",
+    ),
+    Mutant(
+        "checksum: a member in the minority may be replaced",
+        "node/stops.py",
+        "self.record(has_conflict=True)",
+        "pass",
+        tests="tests/simulation/test_divergence.py -k conflict",
+    ),
+    Mutant(
+        "checksum: a member without one never gets one",
+        "node/members/member_upkeep.py",
+        "if self.store.log_checksum.value is None:",
+        "if False:",
+        tests="tests/simulation/test_divergence.py -k begin_again",
+    ),
     # Harm that only an operator's accidents bring out.
     Mutant(
         "accidents: a copy that has data is deleted",

@@ -65,6 +65,7 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.rocks import RocksEngines
 from kvdb.store.history import MARK_BYTES
+from kvdb.store.log_checksum import BEGIN_CHECKSUM
 from kvdb.store.membership.member_ids import ROTATE_IDS
 from kvdb.store.store import Store
 from kvdb.store.transaction import (
@@ -196,6 +197,7 @@ def entries() -> list[Entry]:
         SetAlarm(7, True),
         SetAlarm(7, False),
         ROTATE_IDS,
+        BEGIN_CHECKSUM,
     ]
     return [
         _change(index, *step) if isinstance(step, tuple) else entry(index, step)
