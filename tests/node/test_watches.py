@@ -549,7 +549,7 @@ def test_a_watch_that_begins_during_the_search_of_a_large_revision(monkeypatch):
 
 def test_a_revision_that_is_advanced_within_an_entry():
     world = World()
-    live, waiting = world.listen(), world.listen(50)
+    live, skipped, waiting = world.listen(), world.listen(50), world.listen(100)
     commands = (
         Put(b"a", b"1"),
         AdvanceRevision(100),
@@ -558,12 +558,31 @@ def test_a_revision_that_is_advanced_within_an_entry():
     )
     world.carry_out(*commands)
     assert (live.revisions, waiting.revisions) == ([2, 101], [101])
+    assert (skipped.revisions, type(skipped.end)) == ([], CompactedRevision)
     with pytest.raises(CompactedRevision):
         world.listen(50)
     assert not world.store.compact_slice(100)
     late = world.listen(100, replaced=True)
     world.turns()
     assert [change.replaced.value for change in late.changes] == [b"1"]
+
+
+def test_a_watch_of_a_revision_that_a_snapshot_skips_ends():
+    world, leader = World(), World()
+    skipped, waiting = world.listen(50), world.listen(100)
+    leader.carry_out(AdvanceRevision(100), Put(b"a", b"1"))
+    world.install(leader)
+    world.watches.applied()
+    world.turns()
+    assert (skipped.revisions, type(skipped.end)) == ([], CompactedRevision)
+    assert (waiting.revisions, waiting.end) == ([101], None)
+
+
+def test_a_watch_of_a_future_revision_outlasts_a_compaction_without_a_jump():
+    world = World()
+    waiting = world.listen(2)
+    world.carry_out(*[Put(b"a", b"1")] * 4, Compact(5))
+    assert (waiting.revisions, waiting.end) == ([3, 4, 5], None)
 
 
 @pytest.mark.parametrize("is_cancelled", [True, False])
