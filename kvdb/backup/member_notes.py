@@ -2,8 +2,9 @@
 The two files in which a member remembers something about backups, next to its log.
 
 ``RESTORED_FROM`` has the id of the cluster from which its own was restored or
-recovered, which admits it to that cluster's backup.  ``BACKED_UP`` has a hash of the
-URL at which it has last seen a backup, so that it notices a loss after a restart too.
+recovered, which admits it to that cluster's backup, and has its first leader advance
+the revision.  ``BACKED_UP`` has a hash of the URL at which it has last seen a backup,
+so that it notices a loss after a restart too.
 """
 
 from __future__ import annotations
@@ -18,6 +19,9 @@ from kvdb.wal.filesystem import DiskFull, FileSystem, is_pinned, replace_file
 
 RESTORED_FROM_FILE: Final = "RESTORED_FROM"
 BACKED_UP_FILE: Final = "BACKED_UP"
+
+FROM_ETCD: Final = 0
+"""The origin of a cluster that was restored from etcd.  No cluster has this id."""
 
 
 @frozen(slots=True)
@@ -38,6 +42,10 @@ class NoteFiles:
 
     def origin(self) -> int | None:
         return self._read(RESTORED_FROM_FILE)
+
+    def is_restored(self) -> bool:
+        """Whether an origin was recorded, even if it cannot be read any more."""
+        return self.filesystem.exists(f"{self.directory}/{RESTORED_FROM_FILE}")
 
     def has_backed_up(self, url: str) -> bool:
         return self._read(BACKED_UP_FILE) == _digest(url)

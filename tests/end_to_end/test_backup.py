@@ -10,12 +10,14 @@ import shutil
 import socket
 import subprocess
 import threading
+import time
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from kvdb.backup.file_format import BackupHeader, BackupReader
 from kvdb.store.codecs.record_codec import decode_record
+from kvdb.store.restored_revisions import EPOCH_MS
 from kvdb.store.snapshots.snapshot import SnapshotReader
 from tests.support.kvdbctl import KVDBCTL, kvdbctl
 from tests.support.processes import (
@@ -207,11 +209,17 @@ def restore(
     )
 
 
+def is_of_the_clock(revision: int) -> bool:
+    """Whether `revision` is a moment of the last ten minutes."""
+    return 0 <= time.time() - EPOCH_MS / 1000 - revision / 10**6 < 600
+
+
 def check_restored(new: LocalCluster, made: dict[str, Any], old_id: str) -> None:
     for node in new.nodes.values():
         status = node.status()
         assert status["cluster_id"] == made["cluster_id"] != old_id
-        assert status["revision"] == made["revision"] == 53 + STEP
+        assert made["revision"] == 53 + STEP
+        assert is_of_the_clock(status["revision"])
         assert [one["id"] for one in status["members"]] == [1, 2, 3]
         assert node.get("key-9") == b"value 49"
         assert node.get("key-7") is None
@@ -307,7 +315,7 @@ def test_recover_from_one_survivor(tmp_path: Path) -> None:
             assert survivor.get(f"more-{key}") == b"%d" % key
         assert ask("GET", f"{survivor.url}/_/watch?since=253").status == 410
         written = survivor.put("after", b"")
-        assert int(written.headers["ETag"].strip('"')) > 253 + STEP
+        assert is_of_the_clock(int(written.headers["ETag"].strip('"')))
         # The cluster can grow again.
         joiner = old.join(4)
         joiner.options[joiner.options.index("--cluster") + 1] = (
