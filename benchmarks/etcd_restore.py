@@ -87,6 +87,7 @@ def time_restore(snapshot: Path) -> tuple[float, float, int]:
     command = [
         *(sys.executable, "-m", "kvdb.cli", "snapshot", "restore", str(snapshot)),
         *("--id=1", f"--cluster=http://{LOOPBACK}:1", f"--data-dir={target}"),
+        "--revision-step=0",
     ]
     began = time.monotonic()
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL)

@@ -58,7 +58,7 @@ class KvdbCluster(Cluster):
 
     def restore_command(self, member: int, snapshot: Path) -> list[str]:
         restore = [str(PROGRAMS / "kvdbctl"), "snapshot", "restore", str(snapshot)]
-        return [*restore, *flags(self._identity(member))]
+        return [*restore, "--revision-step=0", *flags(self._identity(member))]
 
     def _identity(self, member: int) -> dict[str, object]:
         return {

@@ -200,7 +200,9 @@ def restored_member(source: Path, directory: Path, *options: str) -> Iterator[Ap
     cluster.prepare(1)
     node = cluster.nodes[1]
     arguments = ["--id=1", f"--cluster={node.peer_url}", f"--data-dir={directory}/data"]
-    assert status(run("snapshot", "restore", source, *arguments)) == 0
+    assert (
+        status(run("snapshot", "restore", source, "--revision-step=0", *arguments)) == 0
+    )
     node.start()
     try:
         node.wait_ready()

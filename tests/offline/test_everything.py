@@ -264,7 +264,7 @@ def test_a_new_cluster_without_accounts(made: Path, tmp_path: Path) -> None:
         backup.write_bytes(backup_of(store))
         keys = [*store.engine.scan(b"k", b"l")]
     new = NewCluster(members={1: url}, without_accounts=True)
-    assert new.cluster_id("") != NewCluster(members={1: url}).cluster_id("")
+    assert new.cluster_id("", 1) != NewCluster(members={1: url}).cluster_id("", 1)
     restore(real_disk(), str(backup), str(restored), 1, new, nothing)
     for directory in (restored, recovered):
         with store_of(directory) as store:

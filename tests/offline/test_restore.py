@@ -22,7 +22,7 @@ from kvdb.offline.directory import (
     real_disk,
 )
 from kvdb.offline.fsck import fsck
-from kvdb.offline.restore import MAX_FIRST_REVISION, NewCluster, restore
+from kvdb.offline.restore import MAX_FIRST_REVISION, NewCluster, moved_on, restore
 from kvdb.store.commands import Put
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.errors import CompactedRevision
@@ -112,14 +112,14 @@ def test_backups_of_earlier_releases(tmp_path: Path, path: Path) -> None:
 def test_the_cluster_id_depends_on_all_parameters() -> None:
     same = NewCluster(members=dict(reversed([*NEW.members.items()])))
     ids = {
-        NEW.cluster_id("origin"),
-        NEW.cluster_id("another"),
-        evolve(NEW, token="t").cluster_id("origin"),
-        evolve(NEW, revision_step=5).cluster_id("origin"),
-        evolve(NEW, members={1: "http://a:1"}).cluster_id("origin"),
+        NEW.cluster_id("origin", 5),
+        NEW.cluster_id("another", 5),
+        evolve(NEW, token="t").cluster_id("origin", 5),
+        evolve(NEW, revision_step=5).cluster_id("origin", 5),
+        evolve(NEW, members={1: "http://a:1"}).cluster_id("origin", 5),
     }
     assert len(ids) == 5
-    assert same.cluster_id("origin") == NEW.cluster_id("origin")
+    assert same.cluster_id("origin", 5) == NEW.cluster_id("origin", 5)
 
 
 def test_a_directory_that_is_not_empty_is_refused(tmp_path: Path, backup: Path) -> None:
@@ -159,6 +159,14 @@ def test_the_root_of_a_volume_is_filled_in_place(tmp_path: Path, backup: Path) -
 def test_an_id_that_is_not_in_the_cluster(tmp_path: Path, backup: Path) -> None:
     with pytest.raises(UnusableDirectory, match="member 4 is not in --cluster"):
         restore(real_disk(), str(backup), str(tmp_path / "4"), 4, NEW, nothing)
+
+
+@pytest.mark.parametrize(("revision", "step"), [(10**13 - 1, STEP), (10**13, 10**6)])
+def test_the_default_step_does_not_outrun_the_clock(revision: int, step: int) -> None:
+    assert moved_on(revision, None) == revision + step
+    assert moved_on(revision, STEP) == revision + STEP
+    given = evolve(NEW, revision_step=step)
+    assert NEW.cluster_id("origin", revision) == given.cluster_id("origin", revision)
 
 
 def test_too_large_revision_step(tmp_path: Path, backup: Path) -> None:

@@ -19,7 +19,7 @@ def read(tmp_path):
 
     def read(source, *options):
         member = ["--data-dir", tmp_path / f"new-{next(numbers)}", "--id=1"]
-        member += ["--cluster", "1=tcp://127.0.0.1:1"]
+        member += ["--cluster", "1=tcp://127.0.0.1:1", "--revision-step=1"]
         results = []
         for words in (["verify"], ["restore", *member]):
             done = run("snapshot", *words, source, *options)

@@ -16,6 +16,7 @@ from kvdb.cli.runtime.offline_command import (
     is_json,
     json_option,
     note,
+    note_revision_jump,
     offline_command,
     optional_cluster_option,
     print_result,
@@ -70,7 +71,7 @@ def recover(
     target: str | None,
     node: int | None,
     cluster: dict[int, str] | None,
-    revision_step: int,
+    revision_step: int | None,
     without_accounts: bool,
     discard_uncommitted: bool,
     skip_damaged: bool,
@@ -134,6 +135,7 @@ def recover(
     )
     for text in made.warnings:
         note(f"WARNING: {text}")
+    note_revision_jump()
     warn_unlocked(made.was_locked, without_accounts)
     warn_owner(to, owner)
     return DONE

@@ -24,6 +24,7 @@ from kvdb.cli.runtime.offline_command import (
     line,
     note,
     note_from_threads,
+    note_revision_jump,
     offline_command,
     print_result,
     progress_bar,
@@ -260,4 +261,5 @@ def restore_continuous(
             " cluster id",
             by_hand=True,
         )
+    note_revision_jump()
     warn_unlocked(made.was_locked, cluster.without_accounts)

@@ -343,6 +343,44 @@ def test_a_restore_is_taken_back_without_reusing_its_revisions(site):
     assert served(site, "revision") == [4 * REVISION_STEP] * 3
 
 
+OF_A_CLOCK = 3 * 10**13
+
+
+@pytest.mark.parametrize(
+    ("saved", "used"),
+    [(4, OF_A_CLOCK), (OF_A_CLOCK, 10), (OF_A_CLOCK - 10**7, OF_A_CLOCK)],
+)
+def test_a_restore_stays_a_second_above_a_revision_from_a_clock(site, saved, used):
+    for one in site.machines.values():
+        one.store(one.state | {"revision": used})
+    restore(site, json.dumps(SAVED | {"revision": saved}))
+    assert served(site, "revision") == [OF_A_CLOCK + 10**6] * 3
+
+
+def test_a_restore_passes_what_was_written_while_the_operator_decided(site):
+    def write_up_to(revision):
+        for one in site.machines.values():
+            one.store(one.state | {"revision": revision})
+
+    write_up_to(OF_A_CLOCK)
+    run = planned_restore(site)
+    assert any("advance the revision" in step for step in run.plan().steps)
+    run.compare(may_prepare=True)
+    write_up_to(OF_A_CLOCK + 10**7)
+    run.execute(allow_outage=False)
+    assert served(site, "revision") == [OF_A_CLOCK + 10**7 + 10**6] * 3
+
+
+@pytest.mark.parametrize("survived", [10, OF_A_CLOCK])
+def test_a_recovery_stays_a_second_above_a_revision_from_a_clock(site, survived):
+    survivor, *lost = site.machines.values()
+    for one in site.machines.values():
+        one.store(one.state | {"revision": survived if one is survivor else OF_A_CLOCK})
+        one.running = None
+    recover(site, *(one.host for one in lost))
+    assert served(site, "revision") == [OF_A_CLOCK + 10**6] * 3
+
+
 def test_a_resumed_recovery_plans_no_restart_of_the_recovered_member(site, monkeypatch):
     *lost, _ = site.machines.values()
     for one in lost:

@@ -13,6 +13,7 @@ from contextlib import closing
 from io import BytesIO
 
 import bcrypt
+import click
 import pytest
 from google_crc32c import extend as extend_crc32c
 
@@ -84,7 +85,7 @@ SOME = changes(*([(b"k%d" % (n % 70), b"v" * (n % 300))] for n in range(400)))
 
 @pytest.fixture
 def restore(tmp_path):
-    def restore(data, *options, node=1):
+    def restore(data, *options, node=1, step=("--revision-step=0",)):
         source = tmp_path / "source"
         if data is not None:
             source.write_bytes(data)
@@ -96,7 +97,7 @@ def restore(tmp_path):
             "--cluster",
             CLUSTER,
         ]
-        return run("snapshot", "restore", source, *target, *options)
+        return run("snapshot", "restore", source, *target, *step, *options)
 
     return restore
 
@@ -142,6 +143,20 @@ def test_the_revision_continues(restored, buckets, revision, compacted_revision)
     assert (store.revision, store.compacted_revision) == (revision, compacted_revision)
     assert store.get(b"") is None
     assert apply_now(store, Put(b"new", b""), 1, 5).revision == revision + 1
+
+
+def test_the_step_must_be_chosen(restore, tmp_path):
+    choices = r"--revision-step 0,.*--revision-step 1000000,"
+    with pytest.raises(click.UsageError, match=choices):
+        status(restore(snapshot(key=SOME), step=()))
+    assert os.listdir(tmp_path) == ["source"]
+
+
+@pytest.mark.parametrize("step", [0, 1])
+def test_only_a_move_keeps_the_leader_from_advancing(restored, tmp_path, step):
+    _, notes = restored(snapshot(key=SOME), f"--revision-step={step}")
+    assert ("revision will jump" in notes) == bool(step)
+    assert (tmp_path / "1/log/RESTORED_FROM").exists() == bool(step)
 
 
 def test_a_step_discards_the_history(restored):
@@ -436,6 +451,7 @@ def test_an_interrupted_restore_leaves_nothing(restore, tmp_path, monkeypatch, e
 def test_from_a_pipe(tmp_path):
     command = [sys.executable, "-m", "kvdb.cli", "snapshot", "restore", "-", "--json"]
     command += [f"--data-dir={tmp_path}/1", "--id=1", f"--cluster={CLUSTER}"]
+    command += ["--revision-step=0"]
     done = subprocess.run(
         command, input=snapshot(key=SOME), capture_output=True, check=True
     )
