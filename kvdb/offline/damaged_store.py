@@ -22,6 +22,7 @@ from kvdb.store.codecs.record_codec import decode_record
 from kvdb.store.commands import Compact, Delete, Put, RecordVersion, RegisterInstance
 from kvdb.store.engine.base import EngineError, Pair
 from kvdb.store.engine.rescue_reader import RescueReader
+from kvdb.store.log_checksum import CHECKSUM_KEY
 from kvdb.store.pair_kinds import HISTORY_RANGES, KINDS, RECORDS, PairKind
 from kvdb.store.store_state import (
     BOOTSTRAP_INDEX,
@@ -130,7 +131,8 @@ def last_applicable(reader: RescueReader, log: WriteAheadLog, last: int) -> int:
     trial = DamagedOverlay.over(reader)
     store = open_store(trial, reader.path)
     prefixes = {kind.prefix for kind in trial.lost_kinds()}
-    if not prefixes.isdisjoint(_SINGLE_KEYS):
+    # No outcome depends on the checksum of entries.
+    if not (prefixes - {CHECKSUM_KEY}).isdisjoint(_SINGLE_KEYS):
         return store.applied_index
     while store.applied_index < last:
         for entry in log.entries(store.applied_index + 1, last + 1, READ_BYTES):
