@@ -23,6 +23,7 @@ Rules:
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 from typing import Final
 
 from attrs import define, field
@@ -106,10 +107,11 @@ class LogChecksum:
         """Return the checksum up to `index`, if this member knows it."""
         return self.value if index == self.index else self._marks.get(index)
 
-    def reported(self) -> tuple[tuple[int, int], ...]:
+    def reported(self, wanted: Iterable[int] = ()) -> tuple[tuple[int, int], ...]:
         """
-        Return the applied index and some rounder ones before it, each with its
-        checksum, so that members have an index in common at any rate of writes.
+        Return the `wanted` indexes, the applied one and some rounder ones before it,
+        each with its checksum, so that members have one in common at any write rate.
         """
-        indexes = sorted({self.index - self.index % step for step in _REPORTED_STEPS})
+        rounded = (self.index - self.index % step for step in _REPORTED_STEPS)
+        indexes = sorted({*wanted, *rounded})
         return tuple((i, one) for i in indexes if (one := self.at(i)) is not None)

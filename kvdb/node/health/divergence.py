@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from itertools import chain
 from typing import Final
 
 from attrs import define, field
@@ -48,9 +49,11 @@ class Divergence(RaftObserver):
 
     @ivar latest: returns the age and content of a member's report, if it is recent.
     @ivar alarms: the text of each alarm, with the ids of the other members in it.
+    @ivar _peer_hashes: by the last index of a window, the others' hashes of it.
+    @ivar _peer_checksums: their checksums at those indexes.
     @ivar _undecided_since: by index, since when the outcomes differ without a majority.
-    @ivar _entries_undecided_since: the same for the entries, at whichever index.
-    @ivar _with_other_entries: the members whose checksum has differed from this one's.
+    @ivar _undecided_entries: by member, since when and at which index its entries
+        differ without a majority.  A new begin of the checksum does not undo that.
     """
 
     clock: IReactorTime
@@ -60,22 +63,26 @@ class Divergence(RaftObserver):
     latest: Callable[[int], tuple[float, MemberReport] | None]
     alarms: dict[str, list[int]] = field(factory=dict)
     _peer_hashes: dict[int, dict[int, int]] = field(factory=dict)
+    _peer_checksums: dict[int, dict[int, int]] = field(factory=dict)
     _undecided_since: dict[int, float] = field(factory=dict)
-    _entries_undecided_since: float | None = None
-    _with_other_entries: set[int] = field(factory=set)
+    _undecided_entries: dict[int, tuple[float, int]] = field(factory=dict)
 
     def received(self, sender: int, report: MemberReport) -> None:
         """Compare the report of the member `sender`, which `latest` now returns."""
         if sender not in self.store.members:
             return
-        self._compare_entries()
-        for index, window in report.windows:
-            if index in self._peer_hashes or index > self._oldest_compared_index():
-                self._peer_hashes.setdefault(index, {})[sender] = window
-                self._compare_outcomes(index)
+        oldest = self._oldest_compared_index()
+        windows = {index: one for index, one in report.windows if index >= oldest}
+        for index, window in windows.items():
+            self._peer_hashes.setdefault(index, {})[sender] = window
+        for index, value in report.checksums:
+            if index in windows:
+                self._peer_checksums.setdefault(index, {})[sender] = value
+        self._compare(windows)
         while len(self._peer_hashes) > MAX_WINDOWS:
             oldest = min(self._peer_hashes)
             del self._peer_hashes[oldest]
+            self._peer_checksums.pop(oldest, None)
             self._undecided_since.pop(oldest, None)
 
     def _oldest_compared_index(self) -> int:
@@ -90,11 +97,16 @@ class Divergence(RaftObserver):
         for alarm, named in list(self.alarms.items()):
             if not members >= set(named):
                 del self.alarms[alarm]
-        self._with_other_entries &= members
-        self._compare_entries()
-        for index, heard in self._peer_hashes.items():
+        for heard in (*self._peer_hashes.values(), *self._peer_checksums.values()):
             for node in heard.keys() - members:
                 del heard[node]
+        for node in self._undecided_entries.keys() - members:
+            del self._undecided_entries[node]
+        self._compare(self._peer_hashes)
+
+    def _compare(self, windows: Iterable[int]) -> None:
+        self._compare_entries()
+        for index in windows:
             self._compare_outcomes(index)
 
     def _majority(self, own: int, heard: Mapping[int, int]) -> int | None:
@@ -104,16 +116,16 @@ class Divergence(RaftObserver):
         return next((v for v, count in counts.items() if 2 * count > len(voters)), None)
 
     def _compare_entries(self) -> None:
-        own_id, reported = self.raft.node_id, self._reported_checksums()
-        undecided: dict[int, int] = {}  # by member, the first index at which it differs
-        for index, heard in sorted(reported.items()):
+        own_id, now = self.raft.node_id, self.clock.seconds()
+        undecided = self._undecided_entries
+        for index, heard in sorted(self._reported_checksums().items()):
             own = self.store.log_checksum.at(index)
             others = [node for node in heard if heard[node] != own]
             if own is None or not others:
                 continue
-            self._with_other_entries.update(others)
             if (agreed := self._majority(own, heard)) is None:
-                undecided = dict.fromkeys(others, index) | undecided
+                for node in others:
+                    undecided.setdefault(node, (now, index))
             elif agreed != own:
                 self.stops.conflicts(
                     f"member {own_id} has applied other entries than the majority up"
@@ -128,24 +140,20 @@ class Divergence(RaftObserver):
                     others,
                 )
         # The majority may be known at only some of the indexes in a member's report.
-        for named in self.alarms.values():
-            undecided = {n: index for n, index in undecided.items() if n not in named}
-        now, since = self.clock.seconds(), self._entries_undecided_since
-        if not undecided:
-            self._entries_undecided_since = None
-        elif since is None:
-            self._entries_undecided_since = now
-        elif now - since >= FRESH_SECONDS:  # no further report has decided it
+        for node in chain.from_iterable(self.alarms.values()):
+            undecided.pop(node, None)
+        since, index = min(undecided.values(), default=(now, 0))
+        if now - since >= FRESH_SECONDS:  # no further report has decided it
             self._raise_alarm(
                 f"the entries of members {_names([own_id, *undecided])} have diverged"
-                f" at index {min(undecided.values())}, and it is unknown which are"
+                f" at index {index}, and it is unknown which are"
                 f" right: start the members that are down, and see {_CONFLICTS}",
                 list(undecided),
             )
 
     def _reported_checksums(self) -> dict[int, dict[int, int]]:
-        """Return the checksums in the others' recent reports, by index and member."""
-        reported: dict[int, dict[int, int]] = {}
+        """Return the checksums in the others' reports, by index and member."""
+        reported = {index: {**heard} for index, heard in self._peer_checksums.items()}
         for node in self.store.members:
             if node != self.raft.node_id and (found := self.latest(node)):
                 for index, value in found[1].checksums:
@@ -156,8 +164,13 @@ class Divergence(RaftObserver):
         own_id, heard = self.raft.node_id, self._peer_hashes[index]
         own = self.store.rolling_hash.hashes.get(index)
         others = [node for node in heard if heard[node] != own]
+        if own is None or not others:
+            return
         # Nobody is advised to replace a member that may have the last copy of a write.
-        if own is None or set(others) <= self._with_other_entries:
+        entries = self.store.log_checksum.at(index)
+        theirs = self._peer_checksums.get(index, {})
+        forked = {node for node in theirs if entries not in (None, theirs[node])}
+        if forked.issuperset(others):
             return
         if (agreed := self._majority(own, heard)) is None:
             now = self.clock.seconds()
