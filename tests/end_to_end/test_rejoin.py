@@ -421,7 +421,7 @@ def test_a_member_that_has_seen_a_conflict_keeps_its_data(tmp_path, options):
             assert "only-here-4" in (tmp_path / "keys").read_text()
 
 
-def test_hashes_show_that_ready_members_disagree_after_a_repeated_term(tmp_path):
+def test_a_member_with_other_entries_after_a_repeated_term_exits(tmp_path):
     def term_of_new_leader(node):
         kvdbctl("leader", "transfer", "--endpoints", node.url)
         assert node.put("filler", b"").status == 204
@@ -463,10 +463,12 @@ def test_hashes_show_that_ready_members_disagree_after_a_repeated_term(tmp_path)
             other.put("later", b"")
         term_of_new_leader(other)
         intact.start()
-        intact.wait_ready()
-        assert (other.get("owner"), intact.get("owner")) == (b"second", b"first")
-        one, another, of_intact = hashes()
-        assert one == another != of_intact
+        assert intact.wait() == 1
+        assert "has applied other entries than the majority" in intact.log
+        assert other.get("owner") == b"second"
+        intact.start()
+        assert intact.wait() == 1
+        assert "No member starts on it" in intact.log
 
 
 def test_the_directory_of_another_member_is_refused(cluster):
