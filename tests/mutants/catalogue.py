@@ -462,7 +462,7 @@ MUTANTS: Final = (
         "server/rejoin/starting.py",
         "if not request.has_data:",
         "if True:",
-        seed=18,
+        seed=6,
         mode="accidents",
     ),
     Mutant(
@@ -479,7 +479,7 @@ MUTANTS: Final = (
         "allow(from_bits(found[1].conditions), Ability.SUSTAIN)\n"
         "            and found[1].applied_index >= applied",
         "Condition.STORE_DAMAGED not in from_bits(found[1].conditions)",
-        seed=8,
+        seed=115,
         mode="accidents",
     ),
     Mutant(
