@@ -201,7 +201,7 @@ def test_leader_is_partitioned(tmp_path: Path, browser: Any) -> None:
         see(cut_off.locator("#pulse"), f"Live from member {leader.number}")
         see(event(cut_off, "and there is no other"), f"Member {leader.number} is no")
         # Actions that require a leader are not offered.
-        for name in ("Make member", "Remove member"):
+        for name in ("Make leader", "Remove member"):
             for button in cut_off.get_by_role("button", name=name).all():
                 expect(button).to_be_disabled()
         see(page.locator("#headline"), f"Member {leader.number} cannot be reached")

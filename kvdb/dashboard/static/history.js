@@ -94,7 +94,7 @@ export class History {
   /** What `change` has changed, which is compared only once it is opened. */
   #changes({ revision }, octets, earlier, isCurrent) {
     const key = this.#key;
-    const summary = make("summary", { "aria-label": `What revision ${revision} changed` }, "What changed");
+    const summary = make("summary", { "aria-label": `What changed in revision ${revision}` }, "What changed");
     const place = make("div", {});
     const box = make("details", { open: this.#isOpen.get(revision) ?? isCurrent }, summary, place);
     summary.addEventListener("click", () => this.#isOpen.set(revision, !box.open));

@@ -65,7 +65,7 @@ export class Leases {
   #newRow(id) {
     const left = make("span", {});
     const keys = make("div", { class: "mono" });
-    const open = make("button", { type: "button", class: "quiet", "aria-label": `Keys of ${id}` }, "Show");
+    const open = make("button", { type: "button", class: "quiet", "aria-label": `Show the keys of ${id}` }, "Show");
     open.addEventListener("click", () => this.#showKeys(id, keys));
     const row = make("tr", { role: "row" },
       make("th", { role: "rowheader", scope: "row", class: "mono" }, id),

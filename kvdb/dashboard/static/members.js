@@ -46,7 +46,7 @@ class Row {
     this.lag = make("span", {});
     this.lead = make("button", { type: "button", class: "quiet small" }, "Make leader");
     this.remove = make("button", { type: "button", class: "quiet small danger" }, "Remove");
-    this.lead.setAttribute("aria-label", `Make member ${id} leader`);
+    this.lead.setAttribute("aria-label", `Make leader: member ${id}`);
     this.remove.setAttribute("aria-label", `Remove member ${id}`);
     this.lead.addEventListener("click", () => table.handOver(id));
     this.remove.addEventListener("click", () => table.remove(id));
@@ -66,7 +66,7 @@ class Row {
     say(this.url, member.url);
     this.page.hidden = member.own || !member.page;
     if (member.page) mark(this.page, "href", new URL("/_/ui/", member.page).href);
-    mark(this.page, "aria-label", `Open the dashboard of member ${member.id} in a new tab`);
+    mark(this.page, "aria-label", `Open dashboard of member ${member.id} in a new tab`);
     say(this.role, member.role);
     const priority = member.priority ? [`priority ${member.priority}`] : [];
     say(this.state, [...(member.own ? [] : [stateWords(member)]), ...priority, ...member.conditions].join(", "));
