@@ -456,6 +456,20 @@ MUTANTS: Final = (
         "if False:",
         tests="tests/simulation/test_divergence.py -k begin_again",
     ),
+    Mutant(
+        "checksum: a member that is ahead of the majority serves on",
+        "node/reads.py",
+        "if state.index < round_.committed:",
+        "if False:",
+        tests="tests/node/test_reads.py",
+    ),
+    Mutant(
+        "checksum: a read does not know what was committed when it asked",
+        "node/pump.py",
+        "committed = self.raw_node.raft.log.committed",
+        "committed = 0",
+        tests="tests/simulation/test_divergence.py -k ahead",
+    ),
     # Harm that only an operator's accidents bring out.
     Mutant(
         "accidents: a copy that has data is deleted",

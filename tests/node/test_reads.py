@@ -11,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from kvdb.database import Unavailable
 from kvdb.node import reads
 from kvdb.node.reads import ASK_AGAIN_AFTER, MAX_ROUNDS, ReaderKind, Reads
+from kvdb.raft.log import CommittedConflict
 from kvdb.raft.messages import ReadState
 
 
@@ -229,3 +230,16 @@ def test_a_flood_of_renewals_does_not_starve_a_burst_of_reads():
         confirm_all(reads)
         reads.applied_to(1, lambda: True)
     assert burst[-1].called
+
+
+def test_a_leader_that_lacks_committed_entries_releases_no_reader():
+    reads, reader, contexts = Reads(1, 5.0), Deferred(), []
+    reads.submit(0, reader)
+    reads.ask(0, contexts.append, committed=5)
+    with pytest.raises(CommittedConflict):
+        reads.confirm(ReadState(4, contexts[0]))
+    reads.applied_to(5)
+    assert not reader.called
+    reads.confirm(ReadState(5, contexts[0]))
+    reads.applied_to(5)
+    assert reader.called
