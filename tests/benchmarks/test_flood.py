@@ -92,7 +92,7 @@ def test_a_short_flood_is_valid(system, tmp_path):
     )
     assert done.returncode == 0, done.stdout + done.stderr
     (flood,) = json.loads((tmp_path / "results.json").read_text())["floods"]
-    # Whether the client reaches twice the capacity depends on what else the machine does.
+    # Whether the client reaches twice the capacity depends on the load of the machine.
     figures = flood["figures"]
     assert 0 < figures["offered_rate"] <= 2 * figures["capacity"] + 1
     assert "refusals" in (tmp_path / "results.md").read_text()
