@@ -35,6 +35,7 @@ from attrs import define, field
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
+from kvdb.common.large_reads import LargeReads
 from kvdb.common.tasks import Wait, wait_for
 
 LANE_SECONDS: Final = 0.01
@@ -182,6 +183,7 @@ class Turns(Lane):
     @ivar streams: the lane of the input of HTTP/2 connections.
     @ivar reads: the lane of reads of single keys, which may have to wait for the disk.
     @ivar renewals: the lane in which renewals of leases begin, and read their keys.
+    @ivar large_reads: where bulk work waits for memory, and not for time.
     @ivar note_pile_up: is told whether the input of clients piles up unread
         (`kvdb.common.unread_input`).
     """
@@ -193,11 +195,12 @@ class Turns(Lane):
     streams: Lane = field(init=False)
     reads: Lane = field(init=False)
     renewals: Lane = field(init=False)
+    large_reads: LargeReads = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.requests, self.probes = Lane(self.clock), Lane(self.clock)
         self.streams, self.reads = Lane(self.clock), Lane(self.clock)
-        self.renewals = Lane(self.clock)
+        self.renewals, self.large_reads = Lane(self.clock), LargeReads(self)
 
     def is_over(self) -> bool:
         """
@@ -218,6 +221,7 @@ class Turns(Lane):
             self.streams,
             self.reads,
             self.renewals,
+            self.large_reads,
         ):
             lane.forget(connection)
 

@@ -117,7 +117,6 @@ _MAY_HAVE_CHANGED: Final = (
     errors.timed_out().text,
     errors.after_changes("").text,
     errors.response_too_large().text,
-    errors.too_much_unsent().text,
     errors.internal().text,
 )
 """The beginnings of the texts of errors that leave the outcome of a write open."""

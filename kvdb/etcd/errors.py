@@ -146,11 +146,6 @@ response_too_large: Final = _server_error(  # etcd has no limit
     "the response is too large, the changes were made",
     Limit.RESPONSE_SIZE,
 )
-too_much_unsent: Final = _server_error(
-    Code.RESOURCE_EXHAUSTED,
-    "too many responses wait for their clients; changes, if any, were made",
-    Limit.RESPONSE_MEMORY,
-)
 too_many_requests: Final = _server_error(Code.RESOURCE_EXHAUSTED, "too many requests")
 
 # Leases and watches.

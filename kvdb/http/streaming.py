@@ -61,12 +61,15 @@ class StreamingResponse:
         the body is written, may write immediately, and returns the body's producer.
     @ivar drop: called instead of `begin` if no body is sent: for a HEAD request, or
         because access was revoked in the meantime.
+    @ivar is_large_read: whether each piece waits its turn among the large reads, and so
+        is held as their responses are (`kvdb.common.large_reads`).
     """
 
     headers: Mapping[bytes, bytes]
     clock: IReactorTime
     begin: Callable[[Sink], Source]
     drop: Callable[[], None]
+    is_large_read: bool = False
 
 
 @implementer(IPushProducer)
@@ -77,6 +80,7 @@ class Sink:
     `Source`) while the client reads too slowly.
 
     @ivar done: fires when the body was written; cancelled if the client disconnects.
+    @ivar is_large_read: see `StreamingResponse`.
     """
 
     _request: Any
@@ -86,6 +90,7 @@ class Sink:
     _is_paused: bool = False
     _ended: bool = False
     _left_in_chunk: int = field(default=0, init=False)
+    is_large_read: bool = field(default=False, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.done = Deferred()
@@ -94,6 +99,7 @@ class Sink:
         """
         Start the producer of `stream`; the result fires when the body is complete.
         """
+        self.is_large_read = stream.is_large_read
         gone: Deferred[None] = self._request.notifyFinish()
         gone.addBoth(self._on_request_end)
         self._request.registerProducer(self, True)

@@ -8,7 +8,6 @@ from attrs import frozen
 
 from kvdb.access.guard import Guard
 from kvdb.database import Database
-from kvdb.etcd.transports.rpc import GrpcService
 from kvdb.http.site import Site
 from kvdb.http2 import connection, server
 from kvdb.queries import range_query
@@ -29,19 +28,18 @@ class MemberPools:
 
     database: Database
     guard: Guard | None
-    calls: GrpcService
     deletions: Deletions
     sorting: range_query.SortMemory
     renewals: Sequence[Renewals | RenewalForwarder]
 
     def use(self, site: Site) -> dict[Limit, PoolUse]:
         """Return the current use of every pool of the member that `site` serves."""
-        sort_bytes = self.sorting.size
+        sort_bytes, large = self.sorting.size, site.turns.large_reads
         pools = {
             **self.database.pools(),
             Limit.CONNECTIONS: site.pool_use(),
             Limit.BODY_MEMORY: site.intake.pool_use(),
-            Limit.RESPONSE_MEMORY: self.calls.pool_use(),
+            Limit.RESPONSE_MEMORY: PoolUse(large.held_bytes, large.room_bytes),
             Limit.UNSENT_MEMORY: _fullest(
                 [site.unsent.pool_use(), site.unsent_streams.pool_use()]
             ),

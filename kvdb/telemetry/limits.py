@@ -71,7 +71,7 @@ class Limit(Enum):
     SORT_MEMORY = "refused a range: the memory for sorting is exhausted"
     HELD_VIEWS = "refused a range: slow readers hold too many views"
     OPEN_RANGES = "refused a request: too many ranges are being read"
-    RESPONSE_MEMORY = "ended a call: the memory for responses is exhausted"
+    RESPONSE_MEMORY = "closed a connection that read nothing while large reads waited"
 
     # Connections.
     CONNECTIONS = "refused or closed a connection; see --max-connections"

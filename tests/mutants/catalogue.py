@@ -470,6 +470,63 @@ MUTANTS: Final = (
         "committed = 0",
         tests="tests/simulation/test_divergence.py -k ahead",
     ),
+    # Large reads.
+    Mutant(
+        "large reads: they begin without room",
+        "common/large_reads.py",
+        "return self.held_bytes < self.room_bytes\n",
+        "return True\n",
+        tests="tests/rest/test_large_responses.py",
+    ),
+    Mutant(
+        "large reads: one connection takes the whole room",
+        "common/large_reads.py",
+        "return expected < self.room_bytes // 2",
+        "return expected < self.room_bytes",
+        tests="tests/common/test_large_reads.py",
+    ),
+    Mutant(
+        "large reads: sizes do not take turns",
+        "common/large_reads.py",
+        "self._queue.move_to_end(rank)",
+        "pass",
+        tests="tests/common/test_large_reads.py",
+    ),
+    Mutant(
+        "large reads: a client that reads is cut off",
+        "common/large_reads.py",
+        "holding.idle_checks + 1 if is_idle else 0",
+        "holding.idle_checks + 1",
+        tests="tests/common/test_large_reads.py",
+    ),
+    Mutant(
+        "large reads: a client is cut off although nobody waits",
+        "common/large_reads.py",
+        "and others_wait",
+        "",
+        tests="tests/common/test_large_reads.py",
+    ),
+    Mutant(
+        "large reads: a stream's chunks count as unsent",
+        "etcd/transports/rpc.py",
+        "self._stream.hold(PREFIX.size + len(body))",
+        "pass",
+        tests="tests/rest/test_large_responses.py -k stream",
+    ),
+    Mutant(
+        "large reads: small responses wait behind them",
+        "http2/held.py",
+        "self._engine.postpone(number)",
+        "pass",
+        tests="tests/rest/test_large_responses.py -k overtakes",
+    ),
+    Mutant(
+        "large reads: a lost connection keeps its responses",
+        "http2/connection.py",
+        "self.engine.discard()",
+        "pass",
+        tests="tests/rest/test_large_responses.py -k hang_up",
+    ),
     # Harm that only an operator's accidents bring out.
     Mutant(
         "accidents: a copy that has data is deleted",

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from kvdb.common.key_range import with_prefix
+from kvdb.common.large_reads import LargeReads
 from kvdb.etcd.messages import WatchRequest
 from kvdb.etcd.transports.framing import frame
 from kvdb.http import unsent
@@ -30,6 +31,12 @@ def server():
 @pytest.fixture
 def client(server):
     return Client(server).exchange()
+
+
+@pytest.fixture
+def nothing_is_held(monkeypatch):
+    """Large responses find no room among the large reads."""
+    monkeypatch.setattr(LargeReads, "hold", lambda *_: False)
 
 
 def with_unsent_quota(size):
@@ -211,6 +218,7 @@ def test_the_gateway_streams(client):
     assert b'"b25l"' in watch.body
 
 
+@pytest.mark.usefixtures("nothing_is_held")
 def test_unread_responses_cost_their_streams_only(server, client):
     server.site.unsent.max_bytes = server.site.unsent_streams.max_bytes = 3 * MIB
     ask(client, "PUT", "/a", bytes(MIB))
@@ -228,6 +236,7 @@ def test_unread_responses_cost_their_streams_only(server, client):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("nothing_is_held")
 def test_a_congested_connection_waits_instead_of_exhausting_the_quota(server, client):
     ask(client, "PUT", "/a", bytes(MIB))
     head = [
@@ -249,6 +258,7 @@ def test_a_congested_connection_waits_instead_of_exhausting_the_quota(server, cl
 
 
 @pytest.mark.parametrize("length", [MIB // 8, MIB // 32])
+@pytest.mark.usefixtures("nothing_is_held")
 def test_reads_that_one_barrier_releases_all_arrive(monkeypatch, length):
     server, client = with_unsent_quota(MIB // 2)
     monkeypatch.setattr(connection, "CONNECTION_FULL_BYTES", MIB // 8)
@@ -263,6 +273,7 @@ def test_reads_that_one_barrier_releases_all_arrive(monkeypatch, length):
     assert not server.site.limit_hits.counts
 
 
+@pytest.mark.usefixtures("nothing_is_held")
 def test_ranges_of_the_gateway_wait_for_room_too():
     _, client = with_unsent_quota(MIB // 2)
     ask(client, "PUT", "/a", bytes(MIB // 8))
@@ -276,6 +287,7 @@ def test_ranges_of_the_gateway_wait_for_room_too():
     assert all(json.loads(one.body)["count"] == "1" for one in responses)
 
 
+@pytest.mark.usefixtures("nothing_is_held")
 def test_reads_that_wait_for_room_hold_back_nobody_else():
     server, client = with_unsent_quota(2 * MIB)
     ask(client, "PUT", "/a", bytes(MIB))

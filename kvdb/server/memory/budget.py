@@ -20,8 +20,8 @@ from typing import Final
 
 from attrs import frozen
 
+from kvdb.common.large_reads import MAX_HELD_BYTES, MAX_PERMITS, PERMIT_BYTES
 from kvdb.etcd.transactions.txn_response import MAX_RESPONSE_BYTES
-from kvdb.etcd.transports.rpc import MAX_HELD_RESPONSE_BYTES
 from kvdb.http.body_quota import MAX_BODIES_BYTES
 from kvdb.http.unsent import MAX_UNSENT_BYTES
 from kvdb.http2.engine import CONNECTION_WINDOW
@@ -31,8 +31,6 @@ from kvdb.node.settings import MAX_UNCOMMITTED_BYTES
 from kvdb.node.writes.proposals import MAX_QUEUED_BYTES
 from kvdb.queries.range_query import (
     MAX_ALL_SORTED_BYTES,
-    MAX_KEPT_BYTES,
-    MAX_LARGE_QUERIES,
     MAX_SORTED_BYTES,
 )
 from kvdb.store.engine.rocks import CACHE_BYTES, WRITE_BUFFER_BYTES
@@ -92,9 +90,9 @@ UNCOMMITTED: Final = Part(
     "entries that are not applied yet", 24 * MIB, MAX_UNCOMMITTED_BYTES, is_pool=True
 )
 RANGES: Final = Part(
-    "ranges that are being read or sent",
-    8 * MAX_KEPT_BYTES,
-    MAX_LARGE_QUERIES * MAX_KEPT_BYTES,
+    "large reads in progress",
+    8 * PERMIT_BYTES,
+    MAX_PERMITS * PERMIT_BYTES,
     is_pool=True,
 )
 SORTING: Final = Part(
@@ -102,10 +100,10 @@ SORTING: Final = Part(
 )
 # A transaction's last read may take its response to twice the limit.
 RESPONSES: Final = Part(
-    "long gRPC responses", 2 * MAX_RESPONSE_BYTES, MAX_HELD_RESPONSE_BYTES, is_pool=True
+    "large responses", 2 * MAX_RESPONSE_BYTES, MAX_HELD_BYTES, is_pool=True
 )
 UNSENT: Final = Part(
-    "responses that slow clients have not read, for connections and for streams each",
+    "other responses that are unread, for connections and for streams each",
     16 * MIB,
     MAX_UNSENT_BYTES,
     is_pool=True,

@@ -383,6 +383,8 @@ def test_many_elements_become_json_in_several_turns(client: Client) -> None:
     turns: list[Deferred[None]] = []
 
     class ManyTurns:
+        large_reads = client.gateway.turns.large_reads
+
         def turn(self) -> Any:
             turns.append(Deferred())
             return wait_for(turns[-1])

@@ -31,7 +31,7 @@ from kvdb.etcd.messages import (
     SnapshotResponse,
 )
 from kvdb.etcd.transports.framing import PREFIX, frame
-from kvdb.etcd.transports.rpc import DEADLINE_POLL_SECONDS, WHOLE_BYTES, GrpcService
+from kvdb.etcd.transports.rpc import DEADLINE_POLL_SECONDS, GrpcService
 from kvdb.http2.stream import CANCEL
 from kvdb.telemetry.limits import Limit
 from tests.etcd.streams import call
@@ -309,32 +309,6 @@ def test_a_stream_that_asked_whether_it_is_full_is_resumed(server: Server) -> No
     made.stream.is_full = False
     made.handler.writable()
     assert server.streams[0].seen == ["resume"]
-
-
-def test_a_large_response_is_sent_as_its_client_reads(
-    server: Server, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(server.grpc, "max_held_bytes", 3 * WHOLE_BYTES)
-    server.answer = PutResponse(prev_kv={"value": bytes(2 * WHOLE_BYTES)})  # type: ignore[arg-type]
-    calls = [server.call(PUT) for _ in range(4)]
-    for number in (0, 1, 3):
-        calls[number].stream.is_full = number != 1
-        calls[number].say(PutRequest())
-    server.clock.advance(0)
-    first, second, third, fourth = (made.stream for made in calls)
-    assert fourth.status == Code.RESOURCE_EXHAUSTED
-    assert not first.ended and len(first.frames) == 2, "the headers and the length"
-    assert second.ended, "too much is held: it counts as unsent"
-    first.is_full = False
-    calls[0].handler.writable()
-    server.clock.pump([0] * 100)
-    calls[2].say(PutRequest())
-    server.clock.pump([0] * 100)
-    assert len(third.frames) > 30
-    expected = server.answer.SerializeToString()
-    for stream in (first, second, third):
-        assert b"".join(stream.frames[1:-1])[PREFIX.size :] == expected
-        assert stream.status == 0
 
 
 def test_waits_for_locks_and_elections_have_no_durations() -> None:

@@ -3,8 +3,7 @@
 import json
 from itertools import pairwise
 
-from kvdb.queries.range_query import MAX_KEPT_BYTES, SortMemory
-from kvdb.rest import server
+from kvdb.common.large_reads import PERMIT_BYTES
 from kvdb.server import preflight
 from kvdb.server.config.options import Options
 from kvdb.server.memory import budget
@@ -29,21 +28,15 @@ def test_no_pool_is_smaller_than_the_largest_request():
     assert all(memory.size_of(part) >= 20 * MIB for part in PARTS if part.is_pool)
 
 
-async def started(directory, monkeypatch, *options):
+async def started(directory, *options):
     """Return a member's status, and the sizes of its caches and pools."""
-    nodes, made = Nodes(directory, 1), []
-
-    def sort_memory(*arguments):
-        made.append(SortMemory(*arguments))
-        return made[-1]
-
-    monkeypatch.setattr(server, "SortMemory", sort_memory)
+    nodes = Nodes(directory, 1)
     try:
         service = nodes.start(1, *options)
         await nodes.ready(1)
         status = json.loads((await nodes.ask("GET", 1, "/_/status"))[1])
         node, site = service.node_service.node, service.http.site
-        sorting = made[-1]
+        large_reads = site.turns.large_reads
         caches = {
             budget.WRITE_BUFFER: node.store.engine.memory.write_buffer,
             budget.ENGINE_CACHE: node.store.engine.memory.cache,
@@ -55,9 +48,9 @@ async def started(directory, monkeypatch, *options):
             budget.HTTP2_REQUESTS: site.http2.max_held_bytes,
             budget.QUEUED_WRITES: node.pump.proposals.max_queued_bytes,
             budget.UNCOMMITTED: node.settings.max_uncommitted_bytes,
-            budget.RANGES: sorting.slots.limit * MAX_KEPT_BYTES,
+            budget.RANGES: large_reads.max_permits * PERMIT_BYTES,
             budget.SORTING: status["pools"][Limit.SORT_MEMORY.label]["limit"],
-            budget.RESPONSES: site.calls.max_held_bytes,
+            budget.RESPONSES: large_reads.room_bytes,
             budget.UNSENT: site.unsent.max_bytes,
         }
         return status, caches, pools
@@ -68,7 +61,7 @@ async def started(directory, monkeypatch, *options):
 @timed
 async def test_the_option_sizes_everything(tmp_path, monkeypatch):
     monkeypatch.setattr(preflight, "memory_limit", lambda: (256 * MIB, "/memory.max"))
-    status, caches, pools = await started(tmp_path, monkeypatch, "--memory=256")
+    status, caches, pools = await started(tmp_path, "--memory=256")
     assert (status["memory_mib"], status["memory_source"]) == (256, "--memory")
     assert caches | pools == {part: part.small for part in caches | pools}
     assert not any("MiB of memory" in warning for warning in status["warnings"])
@@ -77,7 +70,7 @@ async def test_the_option_sizes_everything(tmp_path, monkeypatch):
 @timed
 async def test_the_caches_follow_a_limit_below_the_option(tmp_path, monkeypatch):
     monkeypatch.setattr(preflight, "memory_limit", lambda: (200 * MIB, "/memory.max"))
-    status, caches, pools = await started(tmp_path, monkeypatch, "--memory=256")
+    status, caches, pools = await started(tmp_path, "--memory=256")
     assert (status["memory_mib"], status["memory_source"]) == (200, "/memory.max")
     assert all(size < part.small for part, size in caches.items())
     assert pools == {part: part.small for part in pools}
@@ -87,7 +80,7 @@ async def test_the_caches_follow_a_limit_below_the_option(tmp_path, monkeypatch)
 @timed
 async def test_a_figure_in_bytes_exceeds_the_machine(tmp_path, monkeypatch):
     monkeypatch.setattr(preflight, "memory_limit", lambda: None)
-    status, _, _ = await started(tmp_path, monkeypatch, f"--memory={256 * MIB}")
+    status, _, _ = await started(tmp_path, f"--memory={256 * MIB}")
     assert status["memory_source"] == "the machine"
     assert f"--memory {256 * MIB} is in MiB" in str(status["warnings"])
 
@@ -95,7 +88,7 @@ async def test_a_figure_in_bytes_exceeds_the_machine(tmp_path, monkeypatch):
 @timed
 async def test_a_detected_limit_shrinks_no_pool(tmp_path, monkeypatch):
     monkeypatch.setattr(preflight, "memory_limit", lambda: (150 * MIB, "/memory.max"))
-    status, caches, pools = await started(tmp_path, monkeypatch)
+    status, caches, pools = await started(tmp_path)
     assert (status["memory_mib"], status["memory_source"]) == (150, "/memory.max")
     assert all(size < part.small for part, size in caches.items())
     assert pools == {part: part.usual for part in pools}
