@@ -26,7 +26,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from attrs import define, field, frozen
+from attrs import define, frozen
 from rich.console import Console
 
 from benchmarks import wrk
@@ -45,8 +45,6 @@ KEYS: Final = 100_000
 @define(slots=True, eq=False)
 class KvdbWithOptions(Kvdb):
     """A kvdb cluster whose members get `options`, with the placeholders filled in."""
-
-    options: Sequence[str] = field(default=(), kw_only=True)
 
     def member_options(self, number: int) -> list[str]:
         values = {"dir": self.directory, "name": self.directory.name, "member": number}

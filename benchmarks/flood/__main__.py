@@ -6,25 +6,19 @@ from __future__ import annotations
 
 import argparse
 import math
-import os
-import resource
 import shutil
 import signal
 import sys
 import tempfile
 from pathlib import Path
-from typing import Final
 
 from benchmarks.flood.cells import CELLS, HEADER, Cell, invalid_row, select
-from benchmarks.flood.check import TTL_SECONDS, measure
+from benchmarks.flood.check import TTL_SECONDS, measure, prepare_machine, say
 from benchmarks.goload import Goload
 from benchmarks.process import Failed
 from benchmarks.systems.base import HttpCluster, fresh_directory
 from benchmarks.systems.etcd import EtcdGrpc
 from benchmarks.systems.kvdb import Kvdb, baseline_of
-
-MIN_OPEN_FILES: Final = 16_384
-"""File descriptors that a proxy needs for both sides of the load's connections."""
 
 
 def parse(arguments: list[str] | None) -> argparse.Namespace:
@@ -62,7 +56,7 @@ def main(arguments: list[str] | None = None) -> int:
     """Run the chosen cells, and return the exit status."""
     options = parse(arguments)
     if options.list:
-        _say("\n".join(cell.name for cell in options.cells))
+        say("\n".join(cell.name for cell in options.cells))
         return 0
     kind: type[HttpCluster] = EtcdGrpc if options.etcd else Kvdb
     if options.installation:
@@ -70,28 +64,17 @@ def main(arguments: list[str] | None = None) -> int:
     with tempfile.TemporaryDirectory(prefix="kvdb-flood-") as name:
         directory = Path(name)
         goload = Goload(directory)
-        if problem := _prepare_machine(kind, goload):
+        if problem := prepare_machine(kind, goload):
             sys.stderr.write(f"error: {problem}\n")
             return 2
-        _say("\n\n".join([*kind(directory, goload).notes(), HEADER]))
+        say("\n\n".join([*kind(directory, goload).notes(), HEADER]))
         failures = sum(
             not _check(cell, kind(fresh_directory(directory, "cell"), goload), options)
             for cell in options.cells
         )
     if failures:
-        _say(f"\n{failures} of {len(options.cells)} failed; logs are in {options.logs}")
+        say(f"\n{failures} of {len(options.cells)} failed; logs are in {options.logs}")
     return 1 if failures else 0
-
-
-def _prepare_machine(kind: type[HttpCluster], goload: Goload) -> str | None:
-    """Raise the limit of open files and build the client; return any obstacle."""
-    if len(os.sched_getaffinity(0)) < 2:
-        return "the members and the load need a CPU each"
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if most < MIN_OPEN_FILES:
-        return f"raise `ulimit -Hn` to {MIN_OPEN_FILES}"
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    return kind.server_absence() or goload.grpc_problem
 
 
 def _check(cell: Cell, cluster: HttpCluster, options: argparse.Namespace) -> bool:
@@ -103,7 +86,7 @@ def _check(cell: Cell, cluster: HttpCluster, options: argparse.Namespace) -> boo
         row, has_passed = invalid_row(cell, str(error)), False
     else:
         row, has_passed = outcome.row(cell), not outcome.problems(cell)
-    _say(row)
+    say(row)
     if not has_passed:
         logs = options.logs / cluster.name / cell.name
         logs.mkdir(parents=True, exist_ok=True)
@@ -111,10 +94,6 @@ def _check(cell: Cell, cluster: HttpCluster, options: argparse.Namespace) -> boo
             shutil.copy(log, logs)
     shutil.rmtree(cluster.directory)
     return has_passed
-
-
-def _say(text: str) -> None:
-    print(text, flush=True)  # noqa: T201
 
 
 if __name__ == "__main__":

@@ -18,6 +18,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import resource
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
@@ -25,8 +26,15 @@ from typing import Final
 from benchmarks import accounts, proxies
 from benchmarks.certificates import Certificates
 from benchmarks.flood.cells import HOLDERS, Cell, Outcome, Phase
-from benchmarks.flood.suite import GRPC_CLIENTS, go_client, output_of, pinned, supervise
-from benchmarks.goload import LONGEST_SECONDS
+from benchmarks.flood.suite import (
+    GRPC_CLIENTS,
+    await_ready,
+    go_client,
+    output_of,
+    pinned,
+    supervise,
+)
+from benchmarks.goload import LONGEST_SECONDS, Goload
 from benchmarks.load import Kind, Load
 from benchmarks.process import Failed
 from benchmarks.slow import syncs
@@ -47,6 +55,25 @@ DATA: Final = Load(Kind.FILL, 1, value_bytes=100, keys=2000, prefix="/app/")
 BEHIND_TEXT: Final = "this member does not keep up"
 """What a member logs when it begins to count as behind."""
 
+MIN_OPEN_FILES: Final = 16_384
+"""File descriptors that a proxy needs for both sides of the load's connections."""
+
+
+def prepare_machine(kind: type[HttpCluster], goload: Goload) -> str | None:
+    """Raise the limit of open files and build the client; return any obstacle."""
+    if len(os.sched_getaffinity(0)) < 2:
+        return "the members and the load need a CPU each"
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if most < MIN_OPEN_FILES:
+        return f"raise `ulimit -Hn` to {MIN_OPEN_FILES}"
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    return kind.server_absence() or goload.grpc_problem
+
+
+def say(text: str) -> None:
+    """Print a line at once, also into a pipe."""
+    print(text, flush=True)  # noqa: T201
+
 
 def measure(
     cell: Cell, cluster: HttpCluster, factor: float, seconds: int, running_share: float
@@ -64,12 +91,11 @@ def measure(
     ca_file = cluster.certificates.ca_file
     with contextlib.ExitStack() as stack:
         stack.enter_context(pinned(other_cpus))
-        stack.enter_context(_started(cell, cluster, member_cpu))
+        stack.enter_context(started(cluster, cell.machines, member_cpu, DATA))
         addresses = [member.address for member in cluster.members]
         if cell.way != "direct":
             addresses = [stack.enter_context(proxies.proxy_for(cluster, cell.way))]
-        common = ["-ca-file", str(ca_file), "-prefix", DATA.prefix]
-        common += ["-user", accounts.USER, "-password", accounts.PASSWORD]
+        common = login_options(cluster.certificates, DATA.prefix)
         common += ["-ttl", str(TTL_SECONDS)]
         options = [*common, "-bystanders", str(HOLDERS)]
         holders = stack.enter_context(
@@ -79,9 +105,7 @@ def measure(
         if is_kvdb:
             tls = TLS(cacert=ca_file.read_bytes())
             lock_errors = stack.enter_context(_locks(addresses, tls))
-        assert holders.running.stdout is not None, "a client without a pipe"
-        if not holders.running.stdout.readline():
-            output_of(holders)  # raises, with the last line of its log
+        await_ready(holders)
         options = [*common, "-flood", str(factor), "-seconds", str(seconds)]
         options += _load_options(cell, is_kvdb)
         load = stack.enter_context(go_client(cluster, "flood", options, addresses))
@@ -102,22 +126,26 @@ def measure(
 
 
 @contextlib.contextmanager
-def _started(cell: Cell, cluster: HttpCluster, cpu: int) -> Iterator[None]:
-    """Run a cluster on the cell's machines, with keys and accounts."""
+def started(
+    cluster: HttpCluster, machines: str, cpu: int, *data: Load
+) -> Iterator[None]:
+    """Run a cluster on a cell's `machines`, with `data` and a role for its keys."""
     with contextlib.ExitStack() as stack:
-        if cell.machines == "distant":
+        if machines == "distant":
             cluster.relay = stack.enter_context(Relay(cluster.pids))
-        elif cell.machines == "syncs":
+        elif machines == "syncs":
             if absence := syncs.absence():
                 raise Failed(absence)
             cluster.command_prefix = syncs.slow_syncs_prefix(SYNC_SECONDS)
         stack.callback(cluster.stop)
         with pinned([cpu]):
             cluster.start()
-        if problem := cluster.run_goload(DATA, 0, over_grpc=True).problem:
-            raise Failed(f"filling {cluster.name}: {problem}")
+        for keys in data:
+            if problem := cluster.run_goload(keys, 0, over_grpc=True).problem:
+                raise Failed(f"filling {cluster.name}: {problem}")
         leader = cluster.leader()
-        accounts.enable_accounts(leader.address, leader.tls, DATA.prefix)
+        prefixes = [keys.prefix for keys in data]
+        accounts.enable_accounts(leader.address, leader.tls, *prefixes)
         if cluster.relay is not None:
             cluster.relay.slow_down(None, ROUND_TRIP_SECONDS)
         yield
@@ -126,6 +154,14 @@ def _started(cell: Cell, cluster: HttpCluster, cpu: int) -> Iterator[None]:
                 syncs.require_filtered(member.process)
         if cluster.relay is not None:
             cluster.relay.require_punctual()
+
+
+def login_options(certificates: Certificates, prefix: str) -> list[str]:
+    """The Go client's options for the keys with `prefix` in a cluster of `started`."""
+    return [
+        *("-ca-file", str(certificates.ca_file), "-prefix", prefix),
+        *("-user", accounts.USER, "-password", accounts.PASSWORD),
+    ]
 
 
 def _load_options(cell: Cell, is_kvdb: bool) -> list[str]:

@@ -99,9 +99,7 @@ def _measure(run: Run, kind: type[HttpCluster], factor: float) -> FloodFigures:
         stack.enter_context(pinned(client_cpus))
         options = ["-bystanders", str(BYSTANDERS)]
         bystanders = stack.enter_context(go_client(cluster, "bystanders", options))
-        assert bystanders.running.stdout is not None, "a client without a pipe"
-        if not bystanders.running.stdout.readline():
-            output_of(bystanders)  # raises, with the last line of its log
+        await_ready(bystanders)
         options = _flood_options(run, cluster, factor)
         load = stack.enter_context(go_client(cluster, "flood", options))
         seconds = (1 + RECOVERY_MULTIPLE) * settings.flood_seconds + MARGIN_SECONDS
@@ -171,6 +169,17 @@ def supervise(
                 member.signal(signal.SIGCONT)
         for member in members:
             member.require_alive()
+
+
+def await_ready(client: Process) -> None:
+    """
+    Wait for the line that a client prints when it has begun.
+
+    @raise Failed: it has failed.
+    """
+    assert client.running.stdout is not None, "a client without a pipe"
+    if not client.running.stdout.readline():
+        output_of(client)  # raises, with the last line of its log
 
 
 def output_of(client: Process) -> bytes:

@@ -81,6 +81,8 @@ func kvdbRequest(load string, number int, key string, value []byte) (method, pat
 		return "GET", key, nil
 	case "ranges":
 		return "GET", fmt.Sprintf("/_/kv?prefix=%s&limit=%d", prefix, rangeKeys), nil
+	case "history":
+		return "GET", fmt.Sprintf("/_/history?key=%s&limit=%d", key, historyChanges), nil
 	case "grants":
 		return "POST", "/_/leases", fmt.Appendf(nil, `{"ttl":%d}`, shortTTL)
 	case "revocations":

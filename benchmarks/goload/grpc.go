@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/clientv3/concurrency"
 	"go.etcd.io/etcd/etcdserver/etcdserverpb"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 )
 
 const (
@@ -44,17 +45,17 @@ type leaseStream struct {
 }
 
 // Creates a client that sends its requests to the given members in turn.
-func newClient(s *settings, members []string) (*clientv3.Client, error) {
+func newClient(s *settings, members []string, options ...grpc.DialOption) (*clientv3.Client, error) {
 	secure, err := s.tlsConfig()
 	if err != nil {
 		return nil, err
 	}
 	config := clientv3.Config{
 		Endpoints: members, DialTimeout: dialTime, TLS: secure,
-		Username: s.user, Password: s.password,
+		Username: s.user, Password: s.password, DialOptions: options,
 	}
-	if s.floodFactor > 0 {
-		// The client logs a warning for each failed put, which would take much of its CPU time.
+	if s.floodFactor > 0 || s.largeReads != "" {
+		// The client logs a warning for each failed call, which would take much of its CPU time.
 		quiet := zap.NewProductionConfig()
 		quiet.Level.SetLevel(zap.ErrorLevel)
 		config.LogConfig = &quiet

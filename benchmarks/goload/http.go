@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"crypto/rand"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -18,6 +19,9 @@ const (
 	// Random bytes in an idempotency key.
 	idempotencyBytes = 16
 )
+
+// The connection has ended during a request, or the request's deadline has passed.
+var errWriting, errReading = errors.New("errors writing"), errors.New("errors reading")
 
 // A caller that has a connection to each member, and uses them in turn.  Its requests to kvdb are
 // those of kvdb's Python client, which tests/benchmarks/test_goload.py checks.
@@ -132,11 +136,11 @@ func (c *httpCaller) exchange(
 		return nil, err
 	}
 	if _, err := one.Write(out); err != nil {
-		return nil, fmt.Errorf("errors writing")
+		return nil, errWriting
 	}
 	answer, err := http.ReadResponse(one.reader, nil)
 	if err != nil {
-		return nil, fmt.Errorf("errors reading")
+		return nil, errReading
 	}
 	if answer.StatusCode >= 400 {
 		c.errorBody, err = io.ReadAll(answer.Body)
@@ -144,7 +148,7 @@ func (c *httpCaller) exchange(
 		_, err = io.Copy(io.Discard, answer.Body)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("errors reading")
+		return nil, errReading
 	}
 	return answer, nil
 }

@@ -4,8 +4,8 @@
 //
 // It supports kvdb's HTTP API.  Built with the tag etcd, it also supports gRPC, with one
 // instance of etcd's client per connection; callers can share connections then, and there
-// are more kinds of requests.  That build also runs the pieces of work in piece.go, and
-// the open loops in flood.go and flood_check.go.
+// are more kinds of requests.  That build also runs the pieces of work in piece.go, the
+// open loops in flood.go and flood_check.go, and the loads in large_reads.go.
 package main
 
 import (
@@ -41,7 +41,7 @@ type settings struct {
 	caFile, user, password, userAgent       string
 	connections, callers, seconds, watchers int
 	valueBytes, keys, span, starts          int
-	piece, pids, floodLoad                  string
+	piece, pids, floodLoad, largeReads      string
 	divisor                                 int
 	floodFactor                             float64
 	capacitySeconds, bystanders, ttl        int
@@ -203,6 +203,9 @@ func run(s *settings) error {
 	if s.floodFactor > 0 {
 		return runFlood(s)
 	}
+	if s.largeReads != "" {
+		return runLargeReads(s)
+	}
 	if s.idleClients > 0 {
 		return runIdleFleet(s)
 	}
@@ -259,6 +262,7 @@ func main() {
 	flag.IntVar(&s.capacitySeconds, "capacity-seconds", 5, "with -flood: of the closed loop before it")
 	flag.IntVar(&s.bystanders, "bystanders", 0, "hold this many sessions until standard input ends")
 	flag.StringVar(&s.floodLoad, "flood-load", "", "with -flood: run a cell of the flood check with this load")
+	flag.StringVar(&s.largeReads, "large-reads", "", "run gets, json, history, streams or hangups, or their bystander")
 	flag.IntVar(&s.idleClients, "idle", 0, "run this many idle clients until standard input ends")
 	flag.IntVar(&s.ttl, "ttl", 0, "of all sessions or expiring keys, in seconds; with -bystanders, 0 for 5 to 10")
 	flag.Parse()

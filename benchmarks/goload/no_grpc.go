@@ -20,6 +20,10 @@ func runBystanders(*settings) error {
 	return fmt.Errorf("built without etcd's client")
 }
 
+func runLargeReads(*settings) error {
+	return fmt.Errorf("built without etcd's client")
+}
+
 func runIdleFleet(*settings) error {
 	return fmt.Errorf("built without etcd's client")
 }

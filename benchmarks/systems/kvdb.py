@@ -5,10 +5,11 @@ kvdb: real nodes, started with `twistd`.
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import ClassVar, Final
 
-from attrs import define
+from attrs import define, field
 
 from benchmarks import dialect
 from benchmarks.dialect import Dialect, Request
@@ -25,11 +26,13 @@ class Kvdb(HttpCluster):
     A kvdb cluster.
 
     @cvar twistd: the program that starts a member, which selects the installation.
+    @ivar options: further options of each member.
     """
 
     twistd: ClassVar[str] = TWISTD
     name: ClassVar[str] = "kvdb"
     dialect: ClassVar[Dialect] = dialect.Kvdb()
+    options: Sequence[str] = field(default=(), kw_only=True)
 
     def prepare(self) -> None:
         ports = free_ports(2 * self.size)
@@ -51,7 +54,7 @@ class Kvdb(HttpCluster):
 
     def member_options(self, number: int) -> list[str]:
         """The options of the member `number`, besides its id and addresses."""
-        return self.tls_options()
+        return [*self.tls_options(), *self.options]
 
     def leads(self, member: Member) -> bool:
         status = member.told(Request("GET", "/_/status"))
