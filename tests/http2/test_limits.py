@@ -514,6 +514,20 @@ def test_unread_responses_of_a_connection(server: Server) -> None:
     assert sum(handler.sent == 0 for handler in handlers(server)) > 50
 
 
+def test_streams_spare_a_scarce_quota_within_one_turn(server: Server) -> None:
+    """Many streams that all begin in one turn must not add their own bounds up."""
+    use(server, Polite)
+    server.site.unsent.max_bytes = 1 << 20
+    first, *others = (client(server, 1) for _ in range(20))
+    for reader, calls in [(first, 9), *((other, 3) for other in others)]:
+        reader.reads = False
+        for _ in range(calls):
+            reader.call()
+        reader.send(reader.h2.data_to_send())
+        assert server.site.unsent.is_scarce
+    assert not any(reader.closed for reader in (first, *others))
+
+
 def test_zero_windows(server: Server) -> None:
     """Even if handlers do not care."""
     use(server, Rude)
