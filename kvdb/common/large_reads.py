@@ -14,8 +14,8 @@ Rules:
 
 * A read begins only while a permit is free and the held responses leave room.  So what
   is held exceeds the room by no more than the responses of all permits.
-* From half of the room on, a connection gets one large response at a time.  So a single
-  slow client cannot keep the others waiting.
+* From half of the room on, a connection builds one large response at a time, and only
+  while it holds little.  So a single slow client cannot keep the others waiting.
 * Reads of different sizes take turns, and for each size the connections take turns.
 * A read that waits keeps nothing that it has read.
 * While others wait, a connection that holds responses and has read nothing for
@@ -56,6 +56,10 @@ MAX_HELD_BYTES: Final = 128 << 20
 
 STALL_SECONDS: Final = 2.0
 """How long a client may read nothing while others wait for the room that it holds."""
+
+_SHARES: Final = 16
+"""A connection may always fill one of this many shares of the room, so that a few
+paused streams, as on a proxy's connection, do not hold up its other reads."""
 
 _STALL_CHECKS: Final = 8
 """The checks in `STALL_SECONDS`.  They are counted, because the time in which the
@@ -144,7 +148,9 @@ class LargeReads:
     def _admits(self, connection: Hashable) -> bool:
         if self.taken_permits >= self.max_permits:
             return False
-        if connection in self._held or connection in self._permits:
+        holding = self._held.get(connection)
+        has_share = holding is not None and holding.size >= self.room_bytes // _SHARES
+        if has_share or connection in self._permits:
             expected = self.held_bytes + self.taken_permits * PERMIT_BYTES
             return expected < self.room_bytes // 2
         return self.held_bytes < self.room_bytes

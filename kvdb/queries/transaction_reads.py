@@ -32,6 +32,7 @@ class TransactionReads:
         if it changed nothing.
     @ivar revision: the revision that the next operation sees.
     @ivar has_changed: whether the transaction has changed any key.
+    @ivar is_pinned: see `pin`.
     @ivar counts: how many keys each deletion deleted, for the deletions that are not
         yet replayed.  The end of a lease counts as a last deletion, which no read sees.
     @param is_preview: whether `outcome` is only predicted, so that the store does not
@@ -50,6 +51,7 @@ class TransactionReads:
         self.counts = counts = deque(results)
         self.has_changed = PutKey in kinds or any(counts)
         self.revision = self.before = outcome.revision - self.has_changed
+        self.is_pinned = False
         self._store = store
         self._is_preview = is_preview
         self._changes_left = kinds.count(PutKey) + len(counts)
@@ -128,12 +130,22 @@ class TransactionReads:
         """
         stored = self._stored_revision(revision)
         at = stored or self.before
+        if stored:
+            return ChangedView(at, self._open(at), {}, ())
+        changes = dict(self._puts), list(self._deleted)
+        return ChangedView(self.revision, self._open(at), *changes)
+
+    def pin(self) -> None:
+        """Let `view` serve all further operations, even after a compaction."""
+        if not self.is_pinned and self.before >= self._store.compacted_revision:
+            self.is_pinned = True
+            self._open(self.before)
+            self._open(self.before + self.has_changed)
+
+    def _open(self, at: int) -> RangeView:
         if at not in self._views:
             self._views[at] = self._store.open_range_before(at + 1)
-        if stored:
-            return ChangedView(at, self._views[at], {}, ())
-        changes = dict(self._puts), list(self._deleted)
-        return ChangedView(self.revision, self._views[at], *changes)
+        return self._views[at]
 
     def close(self) -> None:
         """Close all views of the store that the transaction's reads have opened."""

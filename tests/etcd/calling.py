@@ -55,6 +55,7 @@ class Stream:
     error: EtcdError | None = None
     is_finished: bool = False
     is_full: bool = False
+    is_queued = False
 
     def send(self, message: Any) -> None:
         self.sent.append(message)

@@ -516,8 +516,8 @@ MUTANTS: Final = (
     Mutant(
         "large reads: small responses wait behind them",
         "http2/held.py",
-        "self._engine.postpone(number)",
-        "pass",
+        "if length > SMALL_READ_BYTES and number != self._promoted:",
+        "if False:",
         tests="tests/rest/test_large_responses.py -k overtakes",
     ),
     Mutant(

@@ -2,11 +2,13 @@
 
 import json
 from base64 import b64encode
+from unittest.mock import Mock
 
 import pytest
 
 from kvdb.common import large_reads
 from kvdb.common.large_reads import STALL_SECONDS
+from kvdb.etcd import paced
 from kvdb.etcd.messages import (
     DeleteRangeRequest,
     PutRequest,
@@ -18,7 +20,7 @@ from kvdb.http2.connection import UNREAD_SECONDS
 from kvdb.http2.stream import CANCEL
 from kvdb.queries import range_query
 from kvdb.rest.context import PoolSizes, RestSettings
-from kvdb.store.commands import Put
+from kvdb.store.commands import Compact, Put
 from kvdb.telemetry.limits import Limit
 from tests.http.test_unsent import END, connect, statuses
 from tests.http2.memory import Client, Response, Server
@@ -256,3 +258,99 @@ def test_a_stream_that_is_lost_frees_its_incomplete_request():
     assert not call._reader.is_empty
     client.hang_up()
     assert call._reader.is_empty
+
+
+def trickle(client, seconds, each_second=lambda: None):
+    """Let the client read one window of the connection, 64 KiB, in each second."""
+    for _ in range(int(seconds)):
+        each_second()
+        client.read()
+        client.exchange()
+        client.server.clock.advance(1)
+
+
+def test_small_responses_cannot_starve_a_large_one():
+    server, _ = served(room=1 << 30)
+    server.database.write(Put(b"/medium", bytes(20_000)))
+    client = Client(server, window=1 << 20).exchange()
+    client.reads = False
+    request = grpc("Range", RangeRequest(key=b"/medium"))
+    small = [ask(client, *request) for _ in range(8)]
+    large = ask(client, *GRPC["get"](0))
+    trickle(client, 8, lambda: small.extend(ask(client, *request) for _ in range(4)))
+    assert large.ended and not small[-1].ended
+
+
+def test_a_stream_that_is_queued_behind_others_is_not_unread(monkeypatch):
+    monkeypatch.setattr(paced, "UNREAD_SECONDS", 3)
+    server, _ = served(room=1 << 30)
+    client = Client(server, window=1 << 20).exchange()
+    client.reads = False
+    for number in range(4):
+        ask(client, *GRPC["get"](number))
+    request = RangeRequest(key=key(0), range_end=key(2))
+    stream = ask(client, *grpc("RangeStream", request))
+    trickle(client, 15)
+    assert dict(stream.trailers) == {b"grpc-status": b"0"}
+
+
+def test_each_unread_response_has_its_own_time():
+    server, reads = served(room=1 << 30)
+    client = Client(server, window=1000).exchange()
+    client.reads = False
+    unread = ask(client, *GRPC["get"](0))
+    for _ in range(int(UNREAD_SECONDS) // 10 + 1):
+        last = ask(client, *GRPC["get"](1))
+        server.pass_time(10)
+    client.exchange()
+    assert (unread.code, last.code) == (CANCEL, None) and reads.held_bytes
+
+
+def fill_room(server):
+    other = Mock(transport=None)
+    server.site.turns.large_reads.hold(other, ROOM)
+    return lambda: server.site.turns.large_reads.release(other)
+
+
+def test_a_response_without_a_body_does_not_wait():
+    server, _ = served()
+    fill_room(server)
+    assert send(server, "HEAD", "/k/00", b"", "").value().startswith(b"HTTP/1.1 200")
+    channel, transport = connect(server.site)
+    channel.dataReceived(b'GET /k/00 HTTP/1.1\r\nHost: n\r\nIf-None-Match: "2"\r\n\r\n')
+    assert statuses(transport.value()) == [304]
+
+
+def test_a_transaction_that_waits_outlasts_a_compaction():
+    server, reads = served()
+    free_room = fill_room(server)
+    steps = [{"get": "/k/00"}, {"put": "/small", "value": "own"}, {"get": "/small"}]
+    client = Client(server).exchange()
+    response = ask(client, *post("/_/txn", {"then": [*steps, {"list": "/k/01"}]}))
+    for name in (key(0), key(1), b"/small"):
+        server.database.write(Put(name, b"later"))
+    server.database.write(Compact(server.database.store.revision))
+    assert not response.headers
+    free_room()
+    client.exchange()
+    before, _, own, listed = json.loads(response.body)["results"]
+    assert (before["value"], own["value"]) == (VALUE.decode(), "own")
+    assert listed["complete"] and listed["keys"][0]["value"] == VALUE.decode()
+    assert_is_idle(server, reads)
+
+
+def test_the_many_keys_of_a_lease_wait():
+    server, _ = served()
+    client = Client(server).exchange()
+    ask(client, *post("/v3/lease/grant", {"TTL": 100, "ID": 7}))
+    for number in range(20):
+        server.database.write(Put(b"/%04000d" % number, b"", lease=7))
+    free_room = fill_room(server)
+    responses = [
+        ask(client, *post("/v3/lease/timetolive", {"ID": 7, "keys": True})),
+        ask(client, *get("/_/leases/7")),
+    ]
+    assert not any(one.headers for one in responses)
+    free_room()
+    client.exchange()
+    assert [len(json.loads(one.body)["keys"]) for one in responses] == [20, 20]
