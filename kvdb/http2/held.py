@@ -29,11 +29,13 @@ class _Held:
         when all of it is sent.
     @ivar unsent: the bytes that were still to be sent at the last count.
     @ivar closed_at: since when its window has been closed, as far as checks have seen.
+    @ivar is_large: whether others overtake it, unlike a response of medium size.
     """
 
     size: int = 0
     unsent: int = 0
     closed_at: float | None = None
+    is_large: bool = False
 
 
 @define(slots=True, eq=False)
@@ -44,6 +46,7 @@ class HeldResponses:
     @ivar unsent: the bytes that are still to be sent on their streams.
     @ivar _moved_at: the last check before which a part was sent; None if one was sent
         since the last check.
+    @ivar _has_large_moved: whether a large one was among them since the last check.
     @ivar _promoted: the stream that goes first for now; 0 for none.
     """
 
@@ -53,15 +56,17 @@ class HeldResponses:
     unsent: int = 0
     _streams: dict[int, _Held] = field(factory=dict)
     _moved_at: float | None = None
+    _has_large_moved: bool = False
     _promoted: int = 0
 
     def add(self, number: int, length: int) -> bool:
         """Hold the next `length` bytes of stream `number`, if they fit."""
         if not self._reads.hold(self._connection, length):
             return False
-        if length > SMALL_READ_BYTES and number != self._promoted:
-            self._engine.set_postponed(number, True)
         held = self._streams.setdefault(number, _Held())
+        if length > SMALL_READ_BYTES and not held.is_large:
+            held.is_large = True
+            self._engine.set_postponed(number, True)
         # A stream that is never empty must not keep all its earlier pieces counted.
         if held.unsent < held.size:
             self._reads.release(self._connection, held.size - held.unsent)
@@ -76,6 +81,7 @@ class HeldResponses:
             left = min(held.unsent, self._engine.unsent(number))
             if left < held.unsent:
                 held.unsent, held.closed_at, self._moved_at = left, None, None
+                self._has_large_moved |= held.is_large
             self.unsent += left
             if not left:
                 del self._streams[number]
@@ -90,20 +96,21 @@ class HeldResponses:
         if self._promoted:
             self._engine.set_postponed(self._promoted, True)
             self._promoted = 0
-        has_moved = self._moved_at is None or not self._streams
-        moved_at = self._moved_at = now if has_moved else self._moved_at
+        if self._moved_at is None or not self._streams:
+            self._moved_at = now
+        has_large_moved, self._has_large_moved = self._has_large_moved, False
         unread = []
         for number, held in self._streams.items():
             if self._engine.has_window(number):
-                held.closed_at, since = None, moved_at
-                if not (has_moved or self._promoted):
+                held.closed_at, since = None, self._moved_at
+                if held.is_large and not (has_large_moved or self._promoted):
                     self._promoted = number
                     self._engine.set_postponed(number, False)
             else:
                 if held.closed_at is None:
                     held.closed_at = now
                 since = held.closed_at
-            if since is not None and now - since >= seconds:
+            if now - since >= seconds:
                 unread.append(number)
         return unread
 

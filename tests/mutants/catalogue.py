@@ -516,7 +516,7 @@ MUTANTS: Final = (
     Mutant(
         "large reads: small responses wait behind them",
         "http2/held.py",
-        "if length > SMALL_READ_BYTES and number != self._promoted:",
+        "if length > SMALL_READ_BYTES and not held.is_large:",
         "if False:",
         tests="tests/rest/test_large_responses.py -k overtakes",
     ),
@@ -3293,8 +3293,8 @@ MUTANTS: Final = (
     Mutant(
         "etcd: RangeStream sends the header after the last key",
         "etcd/services/range_stream.py",
-        "        yield first_field(last.SerializeToString() + chunk)",
-        "        yield from map(first_field, (chunk, last.SerializeToString()))",
+        'chunks, chunk = [first_field(last.SerializeToString() + chunk)], b""',
+        "yield first_field(chunk); chunks = [first_field(last.SerializeToString())]",
         tests="tests/etcd/services/test_pages.py -k fills",
     ),
     Mutant(
@@ -3541,8 +3541,8 @@ MUTANTS: Final = (
     Mutant(
         "a postponed read of a key ignores its revision",
         "etcd/transactions/txn_response.py",
-        "query_of(request), reads.view(revision)",
-        "query_of(request), reads.view()",
+        "view = self.reads.view(request.revision)",
+        "view = self.reads.view()",
         tests="tests/etcd/transactions/test_txn.py",
     ),
     Mutant(
