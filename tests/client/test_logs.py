@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from kvdb.client.testing import FakeCluster
+from tests.client.scripted import answer, cut, put_script
 from tests.support.processes import PATIENCE
 
 
@@ -28,6 +29,15 @@ def test_an_outage_is_logged_once_and_without_secrets(caplog):
         ),
         ("kvdb.client", logging.INFO, f"reconnected to {member.url}"),
     ]
+
+
+@pytest.mark.parametrize("status", [502, 503, 504])
+def test_an_endpoint_that_serves_nothing_is_not_logged_as_reconnected(caplog, status):
+    caplog.set_level(logging.INFO, "kvdb.client")
+    cluster = FakeCluster(1)
+    put_script(cluster, 1, *[cut, answer(status)] * 3, answer(200, b"v", ETag='"1"'))
+    assert cluster.run(cluster.client(timeout=60).get("/key")).value == b"v"
+    assert [one.split()[0] for one in caplog.messages] == ["no", "reconnected"]
 
 
 @pytest.mark.parametrize(
