@@ -502,3 +502,17 @@ def test_the_watches_of_a_client_end_with_it(cluster: FakeCluster) -> None:
     cluster.advance(1)
     cluster.run(client.close())
     assert [event.key for event in cluster.run(following)] == [b"/w/a"]
+
+
+def test_a_client_closes_its_watches_in_the_order_of_their_creation(monkeypatch):
+    """Otherwise a seed of the simulator would not always give the same run."""
+    cluster, closed = FakeCluster(1), []
+    client = cluster.client()
+    watches = [client.watch(key=f"/{number}") for number in range(30)]
+
+    async def close(watch):
+        closed.append(watch)
+
+    monkeypatch.setattr(type(watches[0]), "close", close)
+    cluster.run(client.close())
+    assert closed == watches

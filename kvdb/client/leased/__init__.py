@@ -11,6 +11,6 @@ and the claims of jobs are built.  Begin with `key`.
     guard          notices when a key is taken away
     following      waits for a change of keys, also if the watch's member hangs
     identity       names the process in its locks and claims
-    withdrawals    undoes the creations whose outcome is unknown
+    withdrawals    ends the leases that were given up in an outage
     tasks          the background work of all these, and of the recipes
 """
