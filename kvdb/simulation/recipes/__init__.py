@@ -7,6 +7,7 @@ members and the applications have faults.  Begin with `phases`.
     cases                    the recipes and faults of each seed
     phases                   one run, and what must settle at its end
     application, faults      a machine with a client; what goes wrong there
+    giving_up                an outage after which nothing may stay taken
     workload                 what the workloads below have in common
     holders                  the checks of whoever holds a lock, a leadership or a job
     locks, leadership,       one workload for each recipe, with the checks of what the
