@@ -606,7 +606,7 @@ MUTANTS: Final = (
         "client/leased/key.py",
         "kind)\n        elif self.renewer.is_overdue:",
         "kind)\n        elif False:",
-        seed=1,
+        seed=11,
         mode="recipes",
     ),
     Mutant(
@@ -628,7 +628,7 @@ MUTANTS: Final = (
         "client/leased/key.py",
         "            self._enter(State.LOST)\n\n    # Beginning.",
         "            self._enter(State.LOST)\n            self._withdraw()\n\n    # Beginning.",
-        seed=1,
+        seed=45,
         mode="recipes",
     ),
     Mutant(
