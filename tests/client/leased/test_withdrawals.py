@@ -1,5 +1,6 @@
 """What a program gives up in an outage is free afterwards, and nothing else is."""
 
+import asyncio
 import warnings
 from contextlib import suppress
 
@@ -7,10 +8,12 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from kvdb.client import LeaseLost
+from kvdb.client.aio import testing as aio_testing
 from kvdb.client.leased import withdrawals
 from kvdb.client.leased.tasks import CLEANUP_SECONDS
 from kvdb.client.network.exchange import HTTPResponse
 from kvdb.client.network.transport import HTTPTransport
+from kvdb.client.sync import testing as sync_testing
 from kvdb.client.testing import FakeCluster
 from tests.client.refusals import refuse_compound
 
@@ -241,3 +244,27 @@ def test_a_lost_lock_does_not_reopen_its_closed_client(cluster):
     with warnings.catch_warnings(record=True, action="always") as caught:
         leave(cluster, lock)
     assert not caught and not client._tasks
+
+
+def test_the_blocking_client_withdraws_a_lost_lock():
+    cluster = sync_testing.FakeCluster(1)
+    with cluster.client() as client:
+        with pytest.raises(LeaseLost), client.lock("/l", ttl=TTL):
+            stop(cluster, TTL + 1)
+        start(cluster)
+        assert client.owner("/l") is None
+
+
+def test_the_asyncio_client_withdraws_the_lock_of_a_cancelled_task():
+    async def story():
+        async with aio_testing.FakeCluster(1) as cluster, cluster.client() as client:
+            with pytest.raises(asyncio.CancelledError):
+                async with client.lock("/l", ttl=TTL):
+                    cluster.members[1].stop()
+                    raise asyncio.CancelledError
+            await cluster.advance(12)
+            cluster.members[1].start()
+            await cluster.advance(SOON)
+            return await client.owner("/l")
+
+    assert asyncio.run(story()) is None
