@@ -583,7 +583,7 @@ MUTANTS: Final = (
         "client/locks.py",
         "leased_key(self.lease).guard(self.key, self.revision)",
         "pass",
-        seed=9,
+        seed=7,
         mode="recipes",
     ),
     Mutant(
@@ -591,7 +591,7 @@ MUTANTS: Final = (
         "client/locks.py",
         "if may_requeue and timeout != 0:",
         "if False:",
-        seed=10,
+        seed=9,
         mode="recipes",
     ),
     Mutant(
@@ -710,7 +710,7 @@ MUTANTS: Final = (
         "client/recipes/shared_lock.py",
         "one.create_revision <= newest]",
         "self._unpassed <= one.create_revision <= newest]",
-        seed=7,
+        seed=16,
         mode="recipes",
     ),
     Mutant(
