@@ -18,6 +18,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvdb.health import Condition
 from kvdb.http.site import Site
 from kvdb.node.node import Node
 from kvdb.telemetry.histogram import quantile
@@ -46,6 +47,14 @@ seconds.
 _READS: Final = frozenset({"key", "list"})
 """The names of the HTTP routes whose GET and HEAD requests count as reads of keys."""
 
+_LAGGING: Final = frozenset(
+    {Condition.REPLAYING, Condition.CATCHING_UP, Condition.NO_LEADER, Condition.BEHIND}
+)
+"""
+The conditions in which a member's revision may lag behind the cluster's.  It then grows
+by writes of the past, so the cluster's rate of writes is unknown.
+"""
+
 
 @frozen(slots=True)
 class _Counters:
@@ -54,12 +63,14 @@ class _Counters:
 
     @ivar rates: the counters behind the rates in `SERIES`, in the same order.
     @ivar commits, syncs: the bucket counts of the two histograms of durations.
+    @ivar is_lagging: whether the member was in one of the conditions of `_LAGGING`.
     """
 
     time: float
     rates: Sequence[int]
     commits: Sequence[int]
     syncs: Sequence[int]
+    is_lagging: bool
 
 
 @define(slots=True, eq=False)
@@ -120,6 +131,7 @@ class RecentRates:
             (node.store.revision, reads, *responses),
             tuple(node.proposals.durations.counts),
             tuple(node.writer.durations.counts),
+            not _LAGGING.isdisjoint(node.health.conditions),
         )
 
     def _add(self, before: _Counters, now: _Counters) -> None:
@@ -127,6 +139,8 @@ class RecentRates:
         values: list[float | None] = [
             _rounded(gained / seconds) for gained in _increases(before.rates, now.rates)
         ]
+        if before.is_lagging or now.is_lagging:
+            values[SERIES.index("writes")] = None
         for old, new in ((before.commits, now.commits), (before.syncs, now.syncs)):
             gained = _increases(old, new)
             for part in (0.5, 0.99):

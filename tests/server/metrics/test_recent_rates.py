@@ -8,6 +8,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from kvdb.health import Condition
 from kvdb.server.metrics.recent_rates import (
     MAX_POINTS,
     POINT_SECONDS,
@@ -22,7 +23,9 @@ class RecentRatesTests(SynchronousTestCase):
         self.clock = Clock()
         self.store = SimpleNamespace(revision=1)
         self.commits, self.syncs = Histogram(), Histogram()
+        self.conditions: dict[Condition, str] = {}
         node: Any = SimpleNamespace(
+            health=SimpleNamespace(conditions=self.conditions),
             store=self.store,
             proposals=SimpleNamespace(durations=self.commits),
             writer=SimpleNamespace(durations=self.syncs),
@@ -57,6 +60,17 @@ class RecentRatesTests(SynchronousTestCase):
         self.clock.advance(POINT_SECONDS)
         found = self.rates.series()
         self.assertEqual((found["writes"], found["commit99"][1]), ([5, 0], None))
+
+    def test_catching_up_is_not_traffic(self) -> None:
+        for condition in (Condition.CATCHING_UP, Condition.NO_LEADER, Condition.BEHIND):
+            self.conditions[condition] = "it lags"
+            self.store.revision += 100
+            self.clock.advance(POINT_SECONDS)
+            self.conditions.clear()
+            for writes in (300, 20):
+                self.store.revision += writes
+                self.clock.advance(POINT_SECONDS)
+        self.assertEqual(self.rates.series()["writes"], [None, None, 2] * 3)
 
     def test_an_hour_is_kept(self) -> None:
         self.clock.pump([POINT_SECONDS] * (MAX_POINTS + 9))
