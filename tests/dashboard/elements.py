@@ -40,6 +40,13 @@ def open_key(page: Any, name: str) -> None:
     expect(page.locator("#detail-facts")).to_contain_text(re.compile(r"Revision\d"))
 
 
+def answer(page: Any, choice: str) -> None:
+    """Answer the question whether to discard a draft."""
+    dialog = page.get_by_role("dialog", name="Discard your changes?")
+    dialog.get_by_role("button", name=choice).click()
+    expect(dialog).to_be_hidden()
+
+
 def row(page: Any, name: str) -> Any:
     """The row of a key or prefix."""
     return page.locator(

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.dashboard.browser import PATIENCE_MS, open_page, stop_clock
-from tests.dashboard.elements import event, expect, see
+from tests.dashboard.elements import event, expect, notification, see
 from tests.dashboard.partition import parted_cluster
 from tests.dashboard.reports import BACKUP, FAILING_BACKUP, MARKUP, report_backup
 from tests.support.processes import Answer, LocalCluster, ask, local_cluster, until
-from tests.support.steady import steady_cluster
+from tests.support.steady import LONG_REQUESTS, steady_cluster
 
 
 def see_state(locator: Any, state: str) -> None:
@@ -76,12 +76,42 @@ def test_charts_begin_before_the_page(calm: LocalCluster, page: Any) -> None:
     assert {"age", *names} <= set(real)
 
 
+def test_a_replay_is_not_traffic(tmp_path: Path, page: Any) -> None:
+    with local_cluster(tmp_path, 1, *LONG_REQUESTS) as cluster:
+        node = cluster.nodes[1]
+        for number in range(50):
+            assert node.put(f"k{number}", b"v").status == 204
+        node.kill()
+        node.start()
+        node.wait_ready()
+        recorded = until(
+            lambda: node.ask("GET", "/_/rates").json()["writes"],
+            "the member has recorded a rate",
+            poll_seconds=0.2,
+        )
+        stop_clock(page)  # the next poll would replace the latest value
+        page.goto(node.url + "/_/ui/")
+        chart = page.locator("#chart-keys")
+        expect(chart).to_be_visible()
+        writes = chart.locator("li", has_text="Writes").locator("output")
+        expect(writes).to_have_text(re.compile("^[0\u2013]$"))
+        assert not any(recorded)
+
+
 def test_a_plain_backup(calm: LocalCluster, page: Any) -> None:
     """Without credentials, the browser downloads it by itself."""
     page.goto(calm.nodes[1].url + "/_/ui/")
     with page.expect_download() as download:
         page.get_by_role("button", name="Download a backup").click()
     assert download.value.suggested_filename.endswith(".backup")
+
+
+def test_a_refused_backup_says_why(calm: LocalCluster, page: Any) -> None:
+    refusal = {"status": 503, "json": {"detail": "too many backups are open"}}
+    page.route("**/_/snapshot", lambda route: route.fulfill(**refusal))
+    page.goto(calm.nodes[1].url + "/_/ui/")
+    page.get_by_role("button", name="Download a backup").click()
+    see(notification(page), "not downloaded: too many backups are open.")
 
 
 def test_a_download_beside_an_encrypted_backup(calm: LocalCluster, page: Any) -> None:
@@ -138,6 +168,9 @@ def test_member_stops_and_restarts(tmp_path: Path, page: Any) -> None:
         see(event(page, "cannot be reached"), f"Member {other.number}")
         down = page.locator('.ring .link[data-state="down"]')
         expect(down.first).to_be_visible(timeout=PATIENCE_MS)
+        page.get_by_role("button", name=f"Remove member {leader.number}").click()
+        see(page.get_by_role("dialog"), "cannot be reached, so the rest would be no")
+        page.keyboard.press("Escape")
         leader.put("k", b"v")
         other.start()
         other.wait_ready()

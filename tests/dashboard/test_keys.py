@@ -9,7 +9,15 @@ from typing import Any
 import pytest
 
 from tests.dashboard.browser import open_page, stop_clock
-from tests.dashboard.elements import expect, notification, open_key, row, see, visit
+from tests.dashboard.elements import (
+    answer,
+    expect,
+    notification,
+    open_key,
+    row,
+    see,
+    visit,
+)
 from tests.support.processes import LocalCluster, Process, ask, until
 
 RENDER_MS, FOLLOW_MS, GONE_MS = 150, 500, 4000
@@ -493,6 +501,7 @@ def test_concurrent_edit(node: Process, page: Any) -> None:
     assert node.get("cas/k") == b"theirs"
     expect(value).to_have_value("mine")
     problem.get_by_role("button", name="Load the new value").click()
+    answer(page, "Discard")
     expect(value).to_have_value("theirs")
     expect(problem).not_to_be_visible()
     # The other choice.
@@ -515,7 +524,7 @@ def test_concurrent_edit(node: Process, page: Any) -> None:
 
 def test_binary_values(node: Process, page: Any) -> None:
     node.put("bytes/raw", b"\x00\xff\xfe kvdb")
-    node.put("bytes/crlf", b"a\r\nb")
+    node.put("bytes/escape", b"a\x1bb")
     node.put("bytes/%FF%00", b"odd key")
     node.put("bytes/empty", b"")
     visit(page, node, "/bytes/")
@@ -534,10 +543,9 @@ def test_binary_values(node: Process, page: Any) -> None:
     page.get_by_role("button", name="Save").click()
     see(notification(page), "Saved /bytes/raw")
     assert node.get("bytes/raw") == b"\xff\x00"
-    # A text box would convert CRLF to LF.
-    open_key(page, "/bytes/crlf")
+    open_key(page, "/bytes/escape")
+    see(page.locator("#detail-note"), "This value contains control characters")
     expect(page.get_by_role("radio", name="Text")).to_be_disabled()
-    assert node.get("bytes/crlf") == b"a\r\nb"
     open_key(page, r"\x2fbytes\x2f\xff\x00".replace(r"\x2f", "/"))
     expect(page.get_by_label("Value", exact=True)).to_have_value("odd key")
     open_key(page, "/bytes/empty")

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import base64
 import re
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
-from tests.dashboard.elements import expect, notification, see
-from tests.dashboard.users import ROLES, sign_in
+from tests.dashboard.elements import answer, expect, notification, open_key, see
+from tests.dashboard.users import ROLES, sign_in, submit_login
 from tests.support.processes import Process, ask, local_cluster
 from tests.support.steady import LONG_REQUESTS
 
@@ -69,6 +70,90 @@ def test_a_writer_of_one_prefix(node: Process, page: Any) -> None:
     value.fill("changed")
     page.get_by_role("button", name="Save").click()
     see(notification(page), "Saved /app/b")
+
+
+def test_a_key_that_the_user_may_not_read(node: Process, page: Any) -> None:
+    sign_in(page, node, "bob", "#/keys?prefix=%2Fapp%2F&key=%2Fsecret%2Fd")
+    see(page.locator("#detail-why"), "User bob may neither read nor change this key.")
+    expect(page.locator("#detail")).to_have_attribute("data-state", "failed")
+    expect(page.locator("#detail-delete")).to_be_disabled()
+
+
+def test_a_change_of_user_asks_and_then_clears_the_page(
+    node: Process, page: Any
+) -> None:
+    lease = node.ask("PUT", "/secret/leased?ttl=600", b"hidden", ROOT).headers
+    sign_in(page, node, "root", "#/keys?prefix=%2Fsecret%2F")
+    open_key(page, "/secret/leased")
+    page.get_by_role("heading", name="Leases").click()
+    page.get_by_role("button", name=f"keys of {lease['X-Kvdb-Lease']}").click()
+    see(page.locator("#leases"), "/secret/leased")
+    value = page.get_by_label("Value", exact=True)
+    value.fill("my draft")
+    account = page.get_by_role("button", name="Signed in as root")
+
+    account.click()
+    submit_login(page, "root", "root")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    account.click()
+    page.get_by_role("button", name="Sign out").click()
+    answer(page, "Cancel")
+    account.click()
+    submit_login(page, "bob", "bob")
+    answer(page, "Cancel")
+    expect(value).to_have_value("my draft")
+
+    account.click()
+    submit_login(page, "bob", "bob")
+    answer(page, "Discard")
+    expect(page.get_by_role("button", name="Signed in as bob")).to_be_visible()
+    see(page.locator("#keys"), "v")
+    expect(page.locator("#detail-value")).to_have_value("")
+    assert not re.search("(/|%2F)secret|hidden<", page.content() + page.url)
+
+
+def test_signing_out_asks_and_then_clears_the_page(node: Process, page: Any) -> None:
+    sign_in(page, node, "root", "#/keys?prefix=%2Fsecret%2F&key=%2Fsecret%2Fd")
+    page.get_by_label("Value", exact=True).fill("my draft")
+    page.get_by_role("button", name="Signed in as root").click()
+    page.get_by_role("button", name="Sign out").click()
+    answer(page, "Discard")
+    see(page.get_by_role("dialog", name="Sign in"), "Sign in to see the cluster")
+    expect(page.locator("#detail-value")).to_have_value("")
+    assert not re.search("(/|%2F)secret", page.content() + page.url)
+
+
+def test_rejected_credentials_are_not_sent_again(node: Process, page: Any) -> None:
+    """Neither a wrong password, nor one that is changed during an edit."""
+    sent: list[str | None] = []
+    page.on("request", lambda one: sent.append(one.headers.get("authorization")))
+
+    def await_anonymous_poll() -> None:
+        page.wait_for_event(
+            "request",
+            lambda one: (
+                one.url.endswith("/_/status") and "authorization" not in one.headers
+            ),
+        )
+
+    page.goto(node.url + "/_/ui/#/keys?prefix=%2Fapp%2F&key=%2Fapp%2Fa")
+    submit_login(page, "bob", "wrong")
+    alert = page.locator("#login").get_by_role("alert")
+    expect(alert).to_be_visible()
+    await_anonymous_poll()
+    assert sent.count("Basic " + base64.b64encode(b"bob:wrong").decode()) == 1
+
+    submit_login(page, "bob", "bob")
+    value = page.get_by_label("Value", exact=True)
+    value.fill("my draft")
+    rejection = {"status": 401, "json": {"detail": "the password has changed"}}
+    page.route("**/_/status", lambda route: route.fulfill(**rejection), times=1)
+    see(alert, "The password has changed.")
+    await_anonymous_poll()
+    submit_login(page, "bob", "bob")
+    see(page.locator("#history"), "current")
+    expect(value).to_have_value("my draft")
+    expect(page.locator("#detail-save")).to_be_enabled()
 
 
 def test_top_of_a_user_without_admin(node: Process, page: Any) -> None:

@@ -437,6 +437,44 @@ def test_number_formats(call: Any) -> None:
     ]
 
 
+@pytest.mark.parametrize(
+    ("size", "down", "words"),
+    [
+        (3, [], "2 voters will remain, and none of them may fail."),
+        (3, [2], "2 voters will remain, and none of them may fail."),
+        (3, [3], "Member 3 cannot be reached, so the rest would be no majority."),
+        (5, [3], "Member 3 cannot be reached, and no other may fail."),
+        (6, [3], "Member 3 cannot be reached, and one more may fail."),
+    ],
+)
+def test_the_effect_of_a_removal(
+    call: Any, size: int, down: list[int], words: str
+) -> None:
+    told = status(*(member(n, connected=n not in down) for n in range(1, size + 1)))
+    assert words in call("cluster_view", "m.afterRemoval(m.picture(a), 2)", told)
+
+
+def test_a_lagging_revision_is_not_the_clusters(call: Any) -> None:
+    lagging = {"replaying", "catching-up", "no-leader", "behind"}
+    told = [{"revision": 7, "conditions": [one.value]} for one in Condition]
+    revisions = call("cluster_view", "a.map(m.clusterRevision)", told)
+    assert revisions == [None if one.value in lagging else 7 for one in Condition]
+
+
+def test_names_keep_their_case_in_messages(call: Any) -> None:
+    kept = [
+        "http://db1:12379 is the peer URL of member 1",
+        "ttl must be a number",
+        "limit must be a number",
+        "lease and ttl cannot be combined",
+        "keep_lease requires a key",
+        "db1.example.org is unknown",
+        "kvdbctl has the details",
+    ]
+    assert call("format", "a.map(m.capital)", kept) == kept
+    assert call("format", "m.capital('key not found')") == "Key not found"
+
+
 def test_start_commands_are_quoted(call: Any) -> None:
     founder = {"id": 1, "url": "http://[::1]:22379", "voter": True}
     command = call("cluster_view", "m.startCommand(a, [a])", founder)

@@ -30,7 +30,12 @@ roles = ["writer"]
 
 def sign_in(page: Any, node: Process, user: str, view: str = "#/keys") -> None:
     page.goto(node.url + "/_/ui/" + view)
-    page.get_by_label("User", exact=True).fill(user)
-    page.get_by_label("Password", exact=True).fill(user)
-    page.locator("#login").get_by_role("button", name="Sign in").click()
+    submit_login(page, user, user)
     expect(page.get_by_role("button", name=f"Signed in as {user}")).to_be_visible()
+
+
+def submit_login(page: Any, user: str, password: str) -> None:
+    """Fill in the open dialog for signing in, and submit it."""
+    page.get_by_label("User", exact=True).fill(user)
+    page.get_by_label("Password", exact=True).fill(password)
+    page.locator("#login").get_by_role("button", name="Sign in").click()

@@ -3,12 +3,12 @@
 import { askJSON, askText, hasCredentials, isId, onCredentials, POLL_TIMEOUT_MS, prepareLogin, Problem } from "./api.js";
 import { prepareBackup } from "./backup.js";
 import { Charts } from "./charts.js";
-import { picture, verdict } from "./cluster_view.js";
+import { clusterRevision, picture, verdict } from "./cluster_view.js";
 import { showContinuousBackup } from "./continuous_backup.js";
-import { capital, prepareDialogs, prepareMenu } from "./dialogs.js";
+import { prepareDialogs, prepareMenu } from "./dialogs.js";
 import { byId, make, mark, say } from "./dom.js";
 import { alarmChanges, changes, tell } from "./events.js";
-import { bytes, clock, count, duration } from "./format.js";
+import { bytes, capital, clock, count, duration } from "./format.js";
 import { address, Keys } from "./keys.js";
 import { Members } from "./members.js";
 import { parse, total } from "./metrics.js";
@@ -24,7 +24,7 @@ const METRICS_AGAIN_MS = 30000; // retry interval after a 4xx response
 
 prepareTheme();
 prepareDialogs();
-prepareLogin();
+prepareLogin(() => keys.detail.close());
 prepareMenu(byId("manage"));
 prepareBackup();
 
@@ -49,6 +49,7 @@ const poll = {
   running: false,
   round: 0,
   metricsAfter: 0,
+  hasGap: false, // whether a poll has failed since the last point of the charts
   noMetrics: "", // why there are no metrics
 
   async now() {
@@ -65,6 +66,7 @@ const poll = {
     } catch (error) {
       if (!(error instanceof Problem)) throw error;
       wait = error.waitMs;
+      this.hasGap ||= !error.refused;
       showFailure(error);
     } finally {
       this.running = false;
@@ -136,6 +138,7 @@ function showFailure(problem) {
     failingSince = new Date();
     if (!problem.refused) tell(isOut ? "warn" : "bad", text);
     if (!problem.refused) showOthers();
+    if (!problem.refused) keys.detail.refresh(); // the watch of a member that hangs stays open, and silent
   }
   failing = problem;
   if (problem.refused) {
@@ -235,7 +238,9 @@ const facts = {
 };
 
 function showMetrics(status, reading) {
-  charts.add(Date.now() / 1000, status.revision, reading);
+  // A member that has just been unreachable may not know yet that it lags.
+  charts.add(Date.now() / 1000, poll.hasGap ? null : clusterRevision(status), reading);
+  poll.hasGap = false;
   say(byId("charts-note"), reading ? "" : poll.noMetrics);
   facts.more = {};
   const free = total(reading, "kvdb_disk_free_bytes");

@@ -2,7 +2,6 @@
 
 import { ask, hasCredentials, Problem, url } from "./api.js";
 import { isBackupEncrypted } from "./continuous_backup.js";
-import { capital } from "./dialogs.js";
 import { announce, byId, make, offer, say } from "./dom.js";
 import { onRights, whyNot } from "./rights.js";
 import { isStale, onStale, readPath } from "./stale.js";
@@ -10,6 +9,8 @@ import { isStale, onStale, readPath } from "./stale.js";
 const PATH = "_/snapshot";
 const TYPE = "application/vnd.kvdb.snapshot";
 const TIMEOUT_MS = 3600000;
+
+const isBackup = (answer) => answer.headers.get("content-type") === TYPE;
 
 /** Have the browser save what is at an address. */
 function save(address, name = "") {
@@ -23,15 +24,17 @@ async function download() {
   const what = isStale()
     ? "This member's own data is being downloaded. The backup may lack the latest writes."
     : "The backup is being downloaded.";
-  if (isBackupEncrypted()) announce(`${what} Unlike the continuous backup, it is not encrypted.`);
-  else if (isStale() || hasCredentials()) announce(what);
-  if (!hasCredentials()) {
+  const notice = isBackupEncrypted() ? `${what} Unlike the continuous backup, it is not encrypted.` : what;
+  // A download of the browser's own needs no memory.  But it cannot have the credentials, and does not
+  // tell the page of a refusal, whose reason only the response to GET has.
+  if (!hasCredentials() && await ask(readPath(PATH), { method: "HEAD" }).then(isBackup, () => false)) {
+    announce(notice);
     save(url(readPath(PATH)));
     return;
   }
-  // The browser cannot add the credentials to a download of its own.
   const answer = await ask(readPath(PATH), { timeout: TIMEOUT_MS, expect: 200 });
-  if (answer.headers.get("content-type") !== TYPE) throw new Problem(0, "the response is not a backup");
+  if (!isBackup(answer)) throw new Problem(0, "the response is not a backup");
+  announce(notice);
   let whole;
   try {
     whole = await answer.blob();
@@ -54,7 +57,7 @@ export function prepareBackup() {
       await download();
     } catch (error) {
       if (!(error instanceof Problem)) throw error;
-      announce(`${capital(error.message)}.`);
+      announce(`The backup was not downloaded: ${error.message}. ${error.hint}`.trim());
     } finally {
       offer(button, whyNot("admin"));
     }

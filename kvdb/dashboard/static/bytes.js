@@ -48,11 +48,21 @@ export function field(object, name) {
   return typeof other === "string" ? fromBase64(other) : null;
 }
 
-/**
- * Whether a text box preserves the text: it converts all line ends to LF, and drops
- * control characters.
- */
-export const isPlain = (text) => !/[\u0000-\u0008\u000b-\u001f\u007f]/.test(text);
+export const isSame = (a, b) => a.length === b.length && a.every((octet, at) => octet === b[at]);
+
+/** Whether the text has no control characters other than tabs and line ends. */
+export const isText = (text) => !/[\u0000-\u0008\u000b\u000c\u000e-\u001f\u007f]/.test(text);
+
+/** Whether a text box preserves the text: it converts all line ends to LF, and drops control characters. */
+export const isPlain = (text) => isText(text) && !text.includes("\r");
+
+/** The byte order mark, with which some editors begin a file. */
+export const BOM = "\ufeff";
+
+/** The kinds of line end in a text: LF, CRLF or CR. */
+export const lineEndsOf = (text) => [...new Set(text.match(/\r\n?|\n/g))];
+
+export const withLineFeeds = (text) => text.replace(/\r\n?/g, "\n");
 
 /** Percent-encode, including slashes: browsers would resolve a "/../" in a URL. */
 export function percent(binary) {
@@ -69,9 +79,9 @@ export function unpercent(text) {
 /** Characters that are invisible or change the order of text, except for joiners. */
 const UNSEEN = /(?![\u200c\u200d])[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
 
-/** For display: text with its invisible characters, except tabs, as \n or \u{N}. */
+/** For display: text with its invisible characters, except tabs, as \n, \r or \u{N}. */
 export const visible = (text) => text.replace(UNSEEN, (c) =>
-  (c === "\t" ? c : c === "\n" ? "\\n" : `\\u{${c.codePointAt(0).toString(16)}}`));
+  (c === "\t" ? c : c === "\n" ? "\\n" : c === "\r" ? "\\r" : `\\u{${c.codePointAt(0).toString(16)}}`));
 
 /** For display: bytes that are not text as \xNN, invisible characters as \u{N}. */
 export function readable(binary) {

@@ -123,6 +123,24 @@ const who = (members) =>
 /** How many more voters may fail without losing the quorum. */
 export const spare = (seen) => Math.max(0, seen.reached - seen.quorum);
 
+/** How many failures the cluster tolerates without the member `id`, in words. */
+export function afterRemoval(seen, id) {
+  const voters = seen.members.filter((member) => member.voter && member.id !== id);
+  const away = voters.filter((member) => member.state !== "self" && member.state !== "up");
+  const left = voters.length - away.length - Math.floor(voters.length / 2) - 1;
+  const [remain, some] = [`${plural(voters.length, "voter")} will remain`, left === 1 ? "one" : left];
+  if (!away.length) return `${remain}, ${left === 0 ? "and none of them may fail" : `of which ${some} may fail`}.`;
+  const effect = left < 0 ? "so the rest would be no majority. Start or remove what is missing first"
+    : left === 0 ? "and no other may fail" : `and ${some} more may fail`;
+  return `${remain}. ${who(away)} cannot be reached, ${effect}.`;
+}
+
+/** The conditions in which a member's revision lags, and then grows by writes of the past. */
+const LAGGING = ["replaying", "catching-up", "no-leader", "behind"];
+
+/** The cluster's revision; null if the member with this status may not have reached it. */
+export const clusterRevision = (status) => (status.conditions?.some((name) => LAGGING.includes(name)) ? null : status.revision);
+
 /** The health of the cluster: a state (good, warn, bad), a headline and an explanation. */
 export function verdict(status, seen) {
   // The cluster does not depend on replicas, so they never make it unhealthy.

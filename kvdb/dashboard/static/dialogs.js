@@ -2,6 +2,7 @@
 
 import { Problem } from "./api.js";
 import { byId, hideProblem, make, showProblem } from "./dom.js";
+import { capital } from "./format.js";
 
 let question = null; // the question of the open dialog
 
@@ -83,5 +84,3 @@ export function prepareMenu(menu) {
     if (!menu.contains(event.target)) menu.open = false;
   });
 }
-
-export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);

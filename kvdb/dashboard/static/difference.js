@@ -4,7 +4,7 @@
 // colour, tells additions from removals.  What is too large or not text is described by its
 // size.
 
-import { toText, visible } from "./bytes.js";
+import { isSame, lineEndsOf, toText, visible } from "./bytes.js";
 import { make } from "./dom.js";
 import { count, plural } from "./format.js";
 import { indented } from "./json.js";
@@ -53,7 +53,7 @@ export function differenceOf(before, after) {
 }
 
 function describe(before, after) {
-  if (before.length === after.length && before.every((octet, at) => octet === after[at])) return [note("The values are the same.")];
+  if (isSame(before, after)) return [note("The values are the same.")];
   const sizes = (why) => [note(`${why}: ${count(before.length)} bytes before, and ${count(after.length)} after.`)];
   if (Math.max(before.length, after.length) > MAX_BYTES) return sizes("The values differ, and are too large to compare by lines");
   const texts = [before, after].map(toText);
@@ -61,7 +61,9 @@ function describe(before, after) {
   const json = texts.map(indented);
   const isJson = !json.includes(null);
   if (isJson && json[0] === json[1]) return [note("Only white space differs.")];
-  const [old, now] = (isJson ? json : texts).map((text) => text.split("\n"));
+  // Line ends are shown only if the values have several kinds, since they may then be the difference.
+  const lineEnds = isJson ? [] : [...new Set(texts.flatMap(lineEndsOf))];
+  const [old, now] = (isJson ? json : texts).map((text) => text.split(lineEnds.length === 1 ? lineEnds[0] : "\n"));
   const parts = globalThis.Diff.diffArrays(old, now, { timeout: MAX_MS });
   if (!parts) return sizes("The values differ in too many lines to show");
   const lines = [...linesOf(parts)];

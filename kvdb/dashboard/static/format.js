@@ -1,9 +1,10 @@
 // Formats numbers, times and sizes for display.
 
-import { isPlain, toText } from "./bytes.js";
+import { isText, toText } from "./bytes.js";
 
 const PREVIEW_CHARS = 160;
 const LARGE_BYTES = 10240; // from here on, a preview begins with the size
+const LONG_SECONDS = 90; // from here on, the time left is also shown in a larger unit
 
 const plain = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 
@@ -38,6 +39,13 @@ export function duration(value) {
   return value < 172800 ? `${Math.round(value / 3600)} hours` : `${count(Math.floor(value / 86400))} days`;
 }
 
+/** The time that a lease has left, from the header that reports it. */
+export function timeLeft(header) {
+  if (header === null) return "–";
+  const seconds = Math.ceil(Number(header));
+  return `${count(seconds)} s` + (seconds < LONG_SECONDS ? "" : ` (${duration(seconds)})`);
+}
+
 const two = (value) => String(value).padStart(2, "0");
 
 export const clock = (date) =>
@@ -53,6 +61,13 @@ export function when(date) {
 
 export const plural = (many, one, more = one + "s") => `${count(many)} ${many === 1 ? one : more}`;
 
+/** How a message begins whose first word is a program, or a parameter that it sets a rule for. */
+const NAME_FIRST = /^((kvdb|kvdbctl|etcd|etcdctl|ttl|id|url)\b|\w+ (must |(and \w+ )?cannot be combined))/;
+
+/** A message with a capital letter, unless it begins with a name, a path or a URL, whose case matters. */
+export const capital = (text) =>
+  (/^[a-z]+([,:]? |$)/.test(text) && !NAME_FIRST.test(text) ? text[0].toUpperCase() + text.slice(1) : text);
+
 /** "1", "1 and 2", "1, 2 and 3". */
 export function list(items) {
   const all = items.map(String);
@@ -64,9 +79,9 @@ export function list(items) {
 export function preview(octets) {
   if (octets === null) return ["open to see", "binary"];
   const text = toText(octets);
-  if (text === null || !isPlain(text)) return [`binary, ${bytes(octets.length)}`, "binary"];
+  if (text === null || !isText(text)) return [`binary, ${bytes(octets.length)}`, "binary"];
   if (text === "") return ["empty", "binary"];
-  const line = text.slice(0, PREVIEW_CHARS).replace(/\s+/g, " ");
+  const line = text.slice(0, PREVIEW_CHARS).replace(/^\ufeff/, "").replace(/\s+/g, " ");
   if (octets.length >= LARGE_BYTES) return [`${bytes(octets.length)}: ${line}…`, "binary"];
   return [text.length > PREVIEW_CHARS ? line + "…" : line, ""];
 }

@@ -2,10 +2,9 @@
 
 import { askJSON, Problem } from "./api.js";
 import { field, percent } from "./bytes.js";
-import { capital } from "./dialogs.js";
 import { differenceOf } from "./difference.js";
 import { byId, make, say } from "./dom.js";
-import { count, preview, when } from "./format.js";
+import { capital, count, preview, when } from "./format.js";
 import { readPath } from "./stale.js";
 
 const AT_ONCE = 10; // changes that are loaded together
@@ -13,31 +12,41 @@ const AT_ONCE = 10; // changes that are loaded together
 const isPage = (told) => Array.isArray(told.changes);
 
 export class History {
+  latest = null; // the newest change, if it is known
   #key = null;
+  #generation = null;
   #next = null; // the revision before which there are more changes
   #loading = null;
   #owner;
   #isOpen = new Map(); // revision -> whether the user has opened or closed what it changed
+  #newestButton = null; // shows the newest value, unless that is marked as current
+  #tag = make("span", { class: "tag" }, "current");
 
-  /**
-   * `owner.latest` is called with the newest change, and `owner.view` with a value and its
-   * revision and time.
-   */
+  /** `owner.loaded` is called when `latest` is new, and `owner.view` with a value and its revision and time. */
   constructor(owner) {
     this.#owner = owner;
     byId("history-more").addEventListener("click", () => this.#load(this.#next));
   }
 
-  /** Load the changes of `key`; null for none. */
-  show(key) {
-    this.#loading?.abort();
-    this.#loading = null;
-    if (key === null || key !== this.#key) this.#clear();
-    this.#key = key;
-    if (key !== null) this.#load(null);
+  /**
+   * Show the changes of `key`, or none for null; they are loaded again for each `generation`.
+   * The newest one is marked as current only if it has `currentRevision`.
+   */
+  show(key, generation, currentRevision) {
+    if (key !== this.#key || generation !== this.#generation) {
+      this.#loading?.abort();
+      this.#loading = null;
+      if (key !== this.#key) this.#clear();
+      [this.#key, this.#generation] = [key, generation];
+      if (key !== null) this.#load(null);
+    }
+    if (this.#newestButton === null) return;
+    if (this.latest.revision === currentRevision) this.#newestButton.replaceWith(this.#tag);
+    else this.#tag.replaceWith(this.#newestButton);
   }
 
   #clear() {
+    this.latest = this.#newestButton = null;
     this.#isOpen.clear();
     byId("detail-history").hidden = true;
     byId("history").replaceChildren();
@@ -58,16 +67,18 @@ export class History {
       // The value was refused as well, and the reason is there.
       page = { changes: [], next: null, why: error.refused ? "" : capital(error.message) + "." };
     }
+    if (signal.aborted) return;
     this.#loading = null;
     if (before === null) {
       byId("history").replaceChildren();
-      if (page.changes.length) this.#owner.latest(page.changes[0]);
+      [this.latest, this.#newestButton] = [page.changes[0] ?? null, null];
     }
     byId("history").append(...page.changes.map((change, at) => this.#row(change, page.changes[at + 1], before === null && at === 0)));
     this.#next = page.next;
     byId("detail-history").hidden = !byId("history").children.length && !page.why;
     byId("history-more").hidden = page.next === null;
     say(byId("history-note"), page.why ?? this.#end(page));
+    if (before === null) this.#owner.loaded();
   }
 
   #end({ changes, next }) {
@@ -77,26 +88,27 @@ export class History {
   }
 
   /** `earlier` is the change before this one, if that is loaded. */
-  #row(change, earlier, isCurrent) {
+  #row(change, earlier, isNewest) {
     const octets = change.deleted ? null : field(change, "value");
     const [text, kind] = octets === null ? [change.expired ? "expired" : "deleted", "binary"] : preview(octets);
     const date = change.time === null ? null : new Date(change.time * 1000);
     const open = make("button", { type: "button", class: "quiet small", "aria-label": `Show revision ${change.revision}` }, "Show");
     open.addEventListener("click", () => this.#owner.view(octets, change.revision, date));
+    if (isNewest && octets !== null) this.#newestButton = open;
     return make("li", {},
       date === null ? make("span", { class: "muted" }, "–") : make("time", { datetime: date.toISOString() }, when(date)),
       make("span", { class: "muted" }, count(change.revision)),
       make("span", { class: "mono value", "data-kind": kind || null }, text),
-      isCurrent && octets !== null ? make("span", { class: "tag" }, "current") : octets === null ? make("span", {}) : open,
-      octets !== null && change.version > 1 ? this.#changes(change, octets, earlier, isCurrent) : null);
+      octets === null ? make("span", {}) : open,
+      octets !== null && change.version > 1 ? this.#changes(change, octets, earlier, isNewest) : null);
   }
 
   /** What `change` has changed, which is compared only once it is opened. */
-  #changes({ revision }, octets, earlier, isCurrent) {
+  #changes({ revision }, octets, earlier, isNewest) {
     const key = this.#key;
     const summary = make("summary", { "aria-label": `What changed in revision ${revision}` }, "What changed");
     const place = make("div", {});
-    const box = make("details", { open: this.#isOpen.get(revision) ?? isCurrent }, summary, place);
+    const box = make("details", { open: this.#isOpen.get(revision) ?? isNewest }, summary, place);
     summary.addEventListener("click", () => this.#isOpen.set(revision, !box.open));
     box.addEventListener("toggle", async () => {
       if (!box.open) return;

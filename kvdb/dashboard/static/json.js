@@ -33,7 +33,7 @@ export function indented(text) {
 
 export function isJSON(text) {
   try {
-    JSON.parse(text);
+    JSON.parse(text.replace(/^\ufeff/, "")); // RFC 8259 lets a parser ignore a byte order mark
     return true;
   } catch {
     return false;

@@ -3,9 +3,9 @@
 import { askCounted, events, onCredentials, Problem } from "./api.js";
 import { field, fromText, percent, readable, toBinary, unpercent } from "./bytes.js";
 import { Detail } from "./detail.js";
-import { capital } from "./dialogs.js";
 import { byId, hideProblem, make, mark, offer, say, showProblem } from "./dom.js";
-import { bytes, clock, count, duration, plural, preview } from "./format.js";
+import { bytes, capital, clock, count, duration, plural, preview } from "./format.js";
+import { offerHistory } from "./history_link.js";
 import { Leases } from "./leases.js";
 import { known, onRights, readableGrants, summary, whyNot } from "./rights.js";
 import { Search } from "./search.js";
@@ -35,11 +35,12 @@ const sleep = (ms, signal) => new Promise((resolve) => {
   signal.addEventListener("abort", () => { clearTimeout(timer); resolve(); }, { once: true });
 });
 
-/** The address of this view. */
+/** The address of this view, in the order that is chosen. */
 export function address(prefix, key = null) {
   const parts = [];
   if (prefix) parts.push("prefix=" + percent(prefix));
   if (key !== null) parts.push("key=" + percent(key));
+  if (byId("order").value === "creation") parts.push("order=creation");
   return "#/keys" + (parts.length ? "?" + parts.join("&") : "");
 }
 
@@ -62,6 +63,7 @@ function showUsage(element, keys, usage) {
 export class Keys {
   #inside = false;
   #prefix = ""; // of all keys
+  #byCreation = false; // the order of the keys, which is otherwise by name
   #tree = new Tree("");
   #place = ""; // the prefix that was opened last
   #rows = new Map(); // id -> its elements
@@ -69,6 +71,7 @@ export class Keys {
   #heard = 0; // when that was known, in milliseconds since 1970
   #isInRevision = false; // only some changes of the next revision are shown
   #watching = null;
+  #isLive = false; // whether the watch delivers changes
   #timer = 0;
   #retrying = 0; // the timer that loads a page again
   #said = -Infinity; // when a change was last shown
@@ -84,8 +87,8 @@ export class Keys {
   constructor() {
     new Leases(address);
     this.detail = new Detail({
-      record: (key) => this.#tree.record(key),
-      go: (key) => this.#go(this.#prefix, key),
+      go: (key) => this.#inside && this.#go(this.#prefix, key),
+      isWatched: (key) => this.#isLive && key.startsWith(this.#prefix),
       opened: () => this.#select(),
     });
     byId("prefix-form").addEventListener("submit", (event) => {
@@ -94,12 +97,18 @@ export class Keys {
       if (text !== readable(this.#prefix)) this.#go(toBinary(fromText(text)), null);
       else this.#begin();
     });
+    for (const input of [byId("prefix"), byId("search-text")]) {
+      input.addEventListener("input", () => {
+        const key = toBinary(fromText(input.value));
+        offerHistory(key, address(this.#prefix, key), true);
+      });
+    }
     byId("new-key").addEventListener("click", () => this.detail.begin(this.#place));
     byId("page-first").addEventListener("click", () => this.#load(this.#tree.top, null, []));
     byId("page-next").addEventListener("click", () => this.#following(this.#tree.top));
     byId("page-back").addEventListener("click", () => this.#previous(this.#tree.top));
     byId("page-size").addEventListener("change", () => this.#begin());
-    byId("order").addEventListener("change", () => this.#reorder());
+    byId("order").addEventListener("change", () => this.#go(this.#prefix, this.detail.key));
     byId("search-all").addEventListener("click", () => {
       this.#wanted = readable(this.#prefix);
       this.#go("", null);
@@ -110,8 +119,12 @@ export class Keys {
       // A stream uses one of the few connections that a browser opens to a server.
       if (!this.#inside) return;
       this.#sizes.now();
-      if (document.hidden) this.#unwatch();
-      else if (this.#tree.root.loaded && !this.#isMenu) this.#watch();
+      if (document.hidden) {
+        this.#unwatch();
+        return;
+      }
+      this.detail.refresh();
+      if (this.#tree.root.loaded && !this.#isMenu) this.#watch();
     });
     onRights(() => {
       const told = summary((text, prefix) => make("a", { href: address(prefix) }, text));
@@ -132,10 +145,6 @@ export class Keys {
     return this.#tree.root.isMenu;
   }
 
-  get #byCreation() {
-    return byId("order").value === "creation";
-  }
-
   /** The most entries on a page of a level. */
   get #limit() {
     return this.#byCreation ? MAX_ORDERED : Number(byId("page-size").value);
@@ -148,7 +157,13 @@ export class Keys {
     }));
     const prefix = asked.prefix || "";
     const isNew = !this.#inside || prefix !== this.#prefix;
+    const isReordered = this.#byCreation !== (asked.order === "creation");
+    if (!this.#inside) this.detail.refresh();
     this.#inside = true;
+    this.#byCreation = asked.order === "creation";
+    byId("order").value = this.#byCreation ? "creation" : "name";
+    byId("page-size").disabled = this.#byCreation;
+    say(byId("revision-head"), this.#byCreation ? "Created" : "Revision");
     if (prefix !== this.#prefix) {
       this.#prefix = prefix;
       for (const level of this.#tree.levels) level.loading?.abort();
@@ -158,7 +173,7 @@ export class Keys {
     if (isNew) {
       byId("prefix").value = readable(prefix);
       this.#begin(asked.key ?? null);
-    }
+    } else if (isReordered) this.#reorder();
     this.detail.open(asked.key ?? null);
     this.#search.open(prefix);
   }
@@ -193,6 +208,8 @@ export class Keys {
     const tree = this.#tree = new Tree(this.#prefix);
     this.#place = this.#prefix;
     this.#revision = Infinity;
+    this.#showLive("wait", "Connecting");
+    offerHistory(this.#prefix, address(this.#prefix, this.#prefix));
     mark(byId("keys"), "aria-busy", "true");
     await known();
     if (tree !== this.#tree || !this.#inside) return;
@@ -225,8 +242,6 @@ export class Keys {
 
   /** Load the first page of each open level again, since the order decides its size. */
   async #reorder() {
-    byId("page-size").disabled = this.#byCreation;
-    say(byId("revision-head"), this.#byCreation ? "Created" : "Revision");
     for (const level of this.#isMenu ? [] : this.#tree.levels) {
       if (this.#tree.level(level.prefix) === level) await this.#load(level, null, []);
     }
@@ -273,7 +288,6 @@ export class Keys {
   async #retry(level, start, back, chain) {
     if (level.prefix === this.#prefix) await this.#load(this.#tree.root, start, back, chain);
     else await this.#load(this.#tree.open(level.prefix), start, back, chain);
-    if (byId("list-problem").hidden) this.detail.missed();
   }
 
   #failed(level, error, again) {
@@ -360,6 +374,7 @@ export class Keys {
   #unwatch() {
     this.#watching?.abort();
     this.#watching = null;
+    this.#isLive = false;
   }
 
   async #watch() {
@@ -375,7 +390,6 @@ export class Keys {
         if (this.#isInRevision || Date.now() - this.#heard > RESUME_MS) {
           await this.#reload(signal);
           this.#isInRevision &&= signal.aborted;
-          this.detail.missed();
         }
         if (signal.aborted) return;
         if (isStale()) { // a watch needs a majority, and `resume` starts it again
@@ -391,6 +405,7 @@ export class Keys {
           if (name === "ready") {
             wait = RETRY_MS;
             this.#showLive("good", "Live");
+            this.detail.check();
           }
           if (name === "put" || name === "delete") {
             this.#changed(name, told);
@@ -429,6 +444,7 @@ export class Keys {
   }
 
   #showLive(state, text, why = "") {
+    this.#isLive = state === "good";
     mark(byId("live"), "data-state", state);
     mark(byId("live"), "title", why || null);
     say(byId("live-text"), text);
@@ -439,7 +455,7 @@ export class Keys {
     if (octets === null) return;
     const key = toBinary(octets);
     const gone = name === "delete";
-    this.detail.changed(key, told.revision, gone, told.expired);
+    this.detail.changed(key, told.revision, told.expired ? "expired" : gone ? "deleted" : null);
     const at = new Date((told.time ?? Date.now() / 1000) * 1000);
     this.last = `${told.expired ? "Expired" : gone ? "Deleted" : "Written"}: ${readable(key)}, revision ${count(told.revision)}, ${clock(at)}`;
     const added = gone ? -1 : told.previous_revision === 0 ? 1 : 0;

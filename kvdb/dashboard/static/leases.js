@@ -1,10 +1,9 @@
 // The list of leases; it is updated only while it is open.
 
-import { askJSON, Problem } from "./api.js";
+import { askJSON, onCredentials, Problem } from "./api.js";
 import { field, readable, toBinary } from "./bytes.js";
-import { capital } from "./dialogs.js";
 import { byId, hideProblem, make, say, showProblem } from "./dom.js";
-import { count, duration } from "./format.js";
+import { capital, count, duration } from "./format.js";
 import { isStale } from "./stale.js";
 
 const POLL_MS = 2000;
@@ -23,6 +22,12 @@ export class Leases {
     this.#address = address;
     byId("leases-card").addEventListener("toggle", () => this.#poll());
     document.addEventListener("visibilitychange", () => this.#poll());
+    onCredentials(() => this.#clear());
+  }
+
+  #clear() {
+    this.#show({ leases: [] });
+    say(byId("leases-note"), "");
   }
 
   async #poll() {
@@ -30,7 +35,7 @@ export class Leases {
     const card = byId("leases-card");
     if (!card.open || document.hidden) return;
     if (isStale()) {
-      this.#show({ leases: [] });
+      this.#clear();
       hideProblem(byId("leases-problem"));
       say(byId("leases-note"), "Leases cannot be listed until this member reaches a majority.");
     } else if (card.checkVisibility()) {
@@ -39,6 +44,7 @@ export class Leases {
         hideProblem(byId("leases-problem"));
       } catch (error) {
         if (!(error instanceof Problem)) throw error;
+        if (error.refused) this.#clear();
         showProblem(byId("leases-problem"), capital(error.message) + ".");
       }
     }

@@ -1,10 +1,10 @@
 // The table of members, and changes of the membership and leadership.
 
 import { ask, askJSON, isId, newToken } from "./api.js";
-import { startCommand, stateWords } from "./cluster_view.js";
+import { afterRemoval, startCommand, stateWords } from "./cluster_view.js";
 import { confirm } from "./dialogs.js";
 import { announce, byId, make, mark, offer, say } from "./dom.js";
-import { bytes, count, plural } from "./format.js";
+import { bytes, count } from "./format.js";
 import { onRights, whyNot } from "./rights.js";
 
 const MANY_ENTRIES = 100; // a smaller lag is normal
@@ -168,12 +168,9 @@ export class Members {
     const seen = this.#seen;
     const member = seen.members.find((one) => one.id === id);
     if (!member) return;
-    const voters = seen.voters - (member.voter ? 1 : 0);
-    const reached = seen.reached - (member.voter && ["self", "up"].includes(member.state) ? 1 : 0);
-    const left = Math.max(0, reached - Math.floor(voters / 2) - 1);
     const words = [
       `Member ${id} (${member.url}) is removed from the cluster. Its process ends by itself; if it is not running, at its next start.`,
-      `${plural(voters, "voter")} will remain, ${left === 0 ? "and none of them may fail" : `of which ${left === 1 ? "one" : left} may fail`}.`,
+      afterRemoval(seen, id),
       `The id ${id} cannot be used again: to add the machine again, use a new id and an empty data directory.`,
     ];
     if (member.leads) words.splice(1, 0, "It is the leader: another one will be elected.");

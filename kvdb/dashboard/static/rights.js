@@ -33,6 +33,8 @@ const covers = ({ kind, low, high }, key) => kind === "prefix" ? key.startsWith(
 
 const isAll = ({ kind, low }) => kind === "prefix" && low === "";
 
+export const mayRead = (key) => me === null || me.read.some((grant) => covers(grant, key));
+
 export const mayWrite = (key) => me === null || me.write.some((grant) => covers(grant, key));
 
 /** The prefixes and keys that can be read; null if that is everything, or unknown. */
@@ -58,7 +60,8 @@ export function whyNot(right) {
 
 export function whyNotWrite(key) {
   if (mayWrite(key)) return whyReadOnly();
-  return me.user === null ? "Sign in to change this key." : `User ${me.user} may read this key, but not change it.`;
+  if (me.user === null) return "Sign in to change this key.";
+  return `User ${me.user} may ${mayRead(key) ? "read this key, but not change it" : "neither read nor change this key"}.`;
 }
 
 const words = (grant) => isAll(grant) ? "all keys" : grant.kind === "start"

@@ -5,9 +5,8 @@
 
 import { askJSON, onCredentials, POLL_TIMEOUT_MS, Problem } from "./api.js";
 import { field, readable, toBinary } from "./bytes.js";
-import { capital } from "./dialogs.js";
 import { byId, hideProblem, make, say, showProblem } from "./dom.js";
-import { bytes, count, rate } from "./format.js";
+import { bytes, capital, count, rate } from "./format.js";
 
 const POLL_MS = 2000;
 const LISTS = ["prefixes", "clients", "watchers"];

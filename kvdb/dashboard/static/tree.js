@@ -111,10 +111,6 @@ export class Tree {
     return inner?.loaded ? inner : this.root;
   }
 
-  record(key) {
-    return this.levels.map((level) => level.records.get(key)).find(Boolean) ?? null;
-  }
-
   /**
    * Apply a change of a key; `added` is as in `Level.count`, and a deleted key is only
    * marked.  Returns the level that has the key, if that is open.
