@@ -150,6 +150,8 @@ def test_earlier_values(node: Process, page: Any) -> None:
     page.get_by_role("button", name="Show older changes").click()
     expect(rows).to_have_count(13)
     see(page.locator("#history-note"), "Created at revision")
+    with page.expect_response("**/_/history?*"):
+        page.get_by_role("button", name="Reload").click()
     rows.last.get_by_role("button").click()
     dialog = page.get_by_role("dialog")
     see(dialog, "value 0")

@@ -69,6 +69,11 @@ export class History {
     }
     if (signal.aborted) return;
     this.#loading = null;
+    // Without a new change the rows stay, and so do the older ones that the user has loaded.
+    if (before === null && this.latest !== null && page.changes[0]?.revision === this.latest.revision) {
+      this.#owner.loaded();
+      return;
+    }
     if (before === null) {
       byId("history").replaceChildren();
       [this.latest, this.#newestButton] = [page.changes[0] ?? null, null];
