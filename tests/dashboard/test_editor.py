@@ -6,6 +6,7 @@ import re
 import pytest
 
 from tests.dashboard import slow_responses
+from tests.dashboard.browser import stop_clock
 from tests.dashboard.elements import (
     answer,
     expect,
@@ -84,6 +85,24 @@ def test_the_pane_shows_what_the_store_has_after_another_view(node, page, value)
     see(history.locator("li").first, "expired")
     expect(history).not_to_contain_text("current")
     expect(page.locator("#detail-delete")).to_be_disabled()
+
+
+def test_a_history_that_is_newer_than_the_value(node, page, value):
+    """Neither a watch nor a poll reports the change here."""
+    node.put("overtaken/k", b"old")
+    stop_clock(page)
+    page.goto(node.url + "/_/ui/#/keys?prefix=%2Fother%2F&key=%2Fovertaken%2Fk")
+    see(page.locator("#live"), "Live")
+    see(page.locator("#history"), "oldcurrent")
+
+    def change_first(route):
+        node.put("overtaken/k", b"new")
+        route.continue_()
+
+    page.route("**/_/history?key=%2Fovertaken*", change_first, times=1)
+    click(page, "Reload")
+    see(page.locator("#history"), "newcurrent")
+    expect(value).to_have_value("new")
 
 
 def test_a_key_that_no_watch_covers_is_followed(node, page, value):

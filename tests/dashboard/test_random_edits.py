@@ -157,6 +157,7 @@ class Editing:
 
     def shows_the_store(self):
         shown = self.page.evaluate("user.look()")
+        print("at rest:", shown)
         if not shown["key"].startswith(self.prefix):
             return True
         stored = self.node.get(shown["key"][1:])

@@ -19,8 +19,7 @@ export class History {
   #loading = null;
   #owner;
   #isOpen = new Map(); // revision -> whether the user has opened or closed what it changed
-  #newestButton = null; // shows the newest value, unless that is marked as current
-  #tag = make("span", { class: "tag" }, "current");
+  #newest = null; // the button of the newest value, and the tag that replaces it while that is current
 
   /** `owner.loaded` is called when `latest` is new, and `owner.view` with a value and its revision and time. */
   constructor(owner) {
@@ -40,13 +39,14 @@ export class History {
       [this.#key, this.#generation] = [key, generation];
       if (key !== null) this.#load(null);
     }
-    if (this.#newestButton === null) return;
-    if (this.latest.revision === currentRevision) this.#newestButton.replaceWith(this.#tag);
-    else this.#tag.replaceWith(this.#newestButton);
+    if (this.#newest === null) return;
+    const { button, tag } = this.#newest;
+    if (this.latest.revision === currentRevision) button.replaceWith(tag);
+    else tag.replaceWith(button);
   }
 
   #clear() {
-    this.latest = this.#newestButton = null;
+    this.latest = this.#newest = null;
     this.#isOpen.clear();
     byId("detail-history").hidden = true;
     byId("history").replaceChildren();
@@ -76,7 +76,7 @@ export class History {
     }
     if (before === null) {
       byId("history").replaceChildren();
-      [this.latest, this.#newestButton] = [page.changes[0] ?? null, null];
+      [this.latest, this.#newest] = [page.changes[0] ?? null, null];
     }
     byId("history").append(...page.changes.map((change, at) => this.#row(change, page.changes[at + 1], before === null && at === 0)));
     this.#next = page.next;
@@ -99,7 +99,7 @@ export class History {
     const date = change.time === null ? null : new Date(change.time * 1000);
     const open = make("button", { type: "button", class: "quiet small", "aria-label": `Show revision ${change.revision}` }, "Show");
     open.addEventListener("click", () => this.#owner.view(octets, change.revision, date));
-    if (isNewest && octets !== null) this.#newestButton = open;
+    if (isNewest && octets !== null) this.#newest = { button: open, tag: make("span", { class: "tag" }, "current") };
     return make("li", {},
       date === null ? make("span", { class: "muted" }, "–") : make("time", { datetime: date.toISOString() }, when(date)),
       make("span", { class: "muted" }, count(change.revision)),
