@@ -29,7 +29,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
 from attrs import define, field
 from twisted.internet.defer import Deferred
@@ -37,6 +37,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from kvdb.common.large_reads import LargeReads
 from kvdb.common.tasks import Wait, wait_for
+from kvdb.common.waiting import Waiting, WaitingTask
 
 LANE_SECONDS: Final = 0.01
 """How long one kind of work may run in a turn of the reactor.  It is long enough for a
@@ -57,21 +58,6 @@ sends one write after another has sent its next one by then."""
 
 IDLE_TURN_SECONDS: Final = 0.0001
 """A turn of the reactor that is shorter than this has served no request."""
-
-
-class Waiting(Protocol):
-    """Work that was postponed to a later turn of the reactor."""
-
-    def next_turn(self) -> None:
-        """Continue the postponed work, because its lane has time for it now."""
-
-
-@define(slots=True, eq=False)
-class _Turn:
-    done: Deferred[None]
-
-    def next_turn(self) -> None:
-        self.done.callback(None)
 
 
 @define(slots=True, eq=False)
@@ -132,7 +118,7 @@ class Lane:
 
     def later_turn(self) -> Deferred[None]:
         """Return a Deferred that fires when the lane has time in a later turn."""
-        turn = _Turn(Deferred(lambda _: self.forget(turn)))
+        turn = WaitingTask(Deferred(lambda _: self.forget(turn)))
         self.wait(turn)
         return turn.done
 

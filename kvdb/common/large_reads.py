@@ -28,7 +28,7 @@ import fcntl
 import termios
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable
-from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeAlias, TypeVar
+from typing import Any, Final, Protocol, Self, TypeAlias, TypeVar
 
 from attrs import define, field
 from twisted.internet.defer import Deferred
@@ -36,9 +36,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 
 from kvdb.common.tasks import Wait, wait_for
-
-if TYPE_CHECKING:
-    from kvdb.common.lanes import Lane, Waiting
+from kvdb.common.waiting import TimeShare, Waiting, WaitingTask
 
 T = TypeVar("T")
 
@@ -67,7 +65,7 @@ member itself stands still must not count against a client."""
 
 _CHECK_SECONDS: Final = STALL_SECONDS / _STALL_CHECKS
 
-_Lines: TypeAlias = "OrderedDict[Hashable, OrderedDict[Waiting, None]]"
+_Lines: TypeAlias = OrderedDict[Hashable, OrderedDict[Waiting, None]]
 
 
 class Reader(Protocol):
@@ -106,14 +104,6 @@ class _Holding:
 
 
 @define(slots=True, eq=False)
-class _Turn:
-    done: Deferred[None]
-
-    def next_turn(self) -> None:
-        self.done.callback(None)
-
-
-@define(slots=True, eq=False)
 class LargeReads:
     """
     The permits, the room and the queue that the large reads of a member share.  A
@@ -126,7 +116,7 @@ class LargeReads:
     @ivar _is_due: whether waiting reads may be able to continue, and so go first.
     """
 
-    lane: Lane
+    lane: TimeShare
     max_permits: int = MAX_PERMITS
     room_bytes: int = MAX_HELD_BYTES
     taken_permits: int = 0
@@ -178,7 +168,7 @@ class LargeReads:
         """In a task, wait until `is_open`, which may be at once."""
         if self.is_open(connection):
             return wait_for(None)
-        turn = _Turn(Deferred(lambda _: self.forget(turn)))
+        turn = WaitingTask(Deferred(lambda _: self.forget(turn)))
         self.wait(turn, connection, size)
         return wait_for(turn.done)
 

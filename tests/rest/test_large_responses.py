@@ -22,7 +22,7 @@ from kvdb.queries import range_query
 from kvdb.rest.context import PoolSizes, RestSettings
 from kvdb.store.commands import Compact, Put
 from kvdb.telemetry.limits import Limit
-from tests.http.test_unsent import END, connect, statuses
+from tests.http.unread import END, connect, statuses
 from tests.http2.memory import Client, Response, Server
 
 VALUE = b"v" * 100_000
