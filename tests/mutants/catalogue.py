@@ -597,7 +597,7 @@ MUTANTS: Final = (
     Mutant(
         "recipes: a release that times out leaves its lease",
         "client/leased/key.py",
-        "self._withdraw()  # the caller does not wait for a second timeout",
+        "self.withdraw()  # the caller does not wait for a second timeout",
         "pass",
         tests="tests/client/leased/test_withdrawals.py -k proxy_without",
     ),
@@ -619,7 +619,7 @@ MUTANTS: Final = (
     Mutant(
         "recipes: a lease whose end times out is left to expire",
         "client/leased/key.py",
-        "OutcomeUnknown):\n            self._withdraw()\n",
+        "OutcomeUnknown):\n            self.withdraw()\n",
         "OutcomeUnknown):\n            pass\n",
         tests="tests/client/leased/test_withdrawals.py -k single_steps",
     ),
@@ -627,7 +627,7 @@ MUTANTS: Final = (
         "recipes: a lease is withdrawn as soon as it is lost",
         "client/leased/key.py",
         "            self._enter(State.LOST)\n\n    # Beginning.",
-        "            self._enter(State.LOST)\n            self._withdraw()\n\n    # Beginning.",
+        "            self._enter(State.LOST)\n            self.withdraw()\n\n    # Beginning.",
         seed=45,
         mode="recipes",
     ),
