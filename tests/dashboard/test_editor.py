@@ -223,3 +223,63 @@ def test_the_name_of_a_deleted_key_leads_to_its_history(node, page):
     click(page, "Restore")
     see(notification(page), "Saved /restore/first")
     assert node.get("restore/first") == b"first"
+
+
+def test_an_emptied_value_is_stored_empty(node, page, value):
+    node.put("emptied/k", "\ufefftext\r\n".encode())
+    visit(page, node, "/emptied/")
+    open_key(page, "/emptied/k")
+    value.fill("")
+    click(page, "Save")
+    see(notification(page), "Saved /emptied/k")
+    assert node.get("emptied/k") == b""
+
+
+def test_a_new_key_keeps_its_name_while_its_creation_is_in_doubt(node, page, value):
+    visit(page, node, "/doubt/")
+    click(page, "New key")
+    page.fill("#detail-key", "/doubt/k")
+    page.press("#detail-ttl", "Enter")
+    expect(value).to_be_focused()
+    value.fill("v")
+    page.route("**/_/kv/doubt/k", lambda route: route.abort(), times=1)
+    click(page, "Create")
+    see(page.locator("#detail-problem"), "may have been applied")
+    for field in ("#detail-key", "#detail-ttl"):
+        expect(page.locator(field)).not_to_be_editable()
+
+
+def test_a_lease_is_not_dropped_in_silence_after_a_failed_read(node, page, value):
+    node.ask("PUT", "/unleased/k?ttl=600", b"v")
+    visit(page, node, "/unleased/")
+    open_key(page, "/unleased/k")
+    value.fill("mine")
+    node.ask("DELETE", "/unleased/k")
+    problem = page.locator("#detail-problem")
+    see(problem, "Create it without its lease")
+    page.route(
+        "**/_/kv/unleased/k",
+        lambda one: one.continue_() if one.request.method == "PUT" else one.abort(),
+    )
+    page.get_by_role("link", name="Top").click()
+    expect(page.locator("#view-top")).to_be_visible()
+    page.go_back()
+    see(problem, "cannot be reached")
+    click(page, "Create")
+    see(problem, "The key had a lease")
+    assert node.ask("GET", "/unleased/k").status == 404
+
+
+def test_a_history_recovers_from_failed_requests(node, page):
+    for number in range(13):
+        node.put("failing/k", b"%d" % number)
+    visit(page, node, "/failing/")
+    page.route(re.compile("limit=10$"), lambda route: route.abort(), times=1)
+    open_key(page, "/failing/k")
+    rows = page.locator("#history li")
+    see(page.locator("#history"), "current")
+    page.route(re.compile("limit=10&before"), lambda route: route.abort(), times=1)
+    click(page, "Show older changes")
+    see(page.locator("#history-note"), "cannot be reached")
+    click(page, "Show older changes")
+    expect(rows).to_have_count(13)

@@ -71,6 +71,7 @@ export class Draft {
     this.text = text;
     if (text === this.#untouched.text) this.value = this.#untouched.value;
     else if (this.mode === "base64") this.value = fromBase64(text);
+    else if (text === "") this.value = fromText("");
     else {
       const { bom, end } = this.#frame;
       const lines = text.endsWith(end) ? text : text + end;

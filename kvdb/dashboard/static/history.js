@@ -17,6 +17,7 @@ export class History {
   #generation = null;
   #next = null; // the revision before which there are more changes
   #loading = null;
+  #hasFailed = false; // whether the newest changes could not be loaded for now
   #owner;
   #isOpen = new Map(); // revision -> whether the user has opened or closed what it changed
   #newest = null; // the button of the newest value, and the tag that replaces it while that is current
@@ -45,7 +46,13 @@ export class History {
     else tag.replaceWith(button);
   }
 
+  /** Load the newest changes again if that has failed. */
+  retry() {
+    if (this.#hasFailed) this.#load(null);
+  }
+
   #clear() {
+    this.#hasFailed = false;
     this.latest = this.#newest = null;
     this.#isOpen.clear();
     byId("detail-history").hidden = true;
@@ -65,10 +72,11 @@ export class History {
       if (signal.aborted) return;
       if (!(error instanceof Problem)) throw error;
       // The value was refused as well, and the reason is there.
-      page = { changes: [], next: null, why: error.refused ? "" : capital(error.message) + "." };
+      page = { changes: [], next: before, isPassing: !error.lasting, why: error.refused ? "" : capital(error.message) + "." };
     }
     if (signal.aborted) return;
     this.#loading = null;
+    if (before === null) this.#hasFailed = page.isPassing === true;
     // Without a new change the rows stay, and so do the older ones that the user has loaded.
     if (before === null && this.latest !== null && page.changes[0]?.revision === this.latest.revision) {
       this.#owner.loaded();

@@ -2,7 +2,7 @@
 
 import { askJSON, Problem } from "./api.js";
 import { percent, readable } from "./bytes.js";
-import { byId, make } from "./dom.js";
+import { byId, make, say } from "./dom.js";
 import { known, mayRead } from "./rights.js";
 import { readPath } from "./stale.js";
 
@@ -28,6 +28,9 @@ export async function offerHistory(key, href, isTyping = false) {
     isOffered = !error.lasting; // the key may well have a history
   }
   if (signal.aborted) return;
-  byId("history-link").replaceChildren(...(isOffered ? [make("a", { href }, `Show the history of ${readable(key)}`)] : []));
+  // The link stays the same element, because replacing it under the mouse would lose a click.
+  const link = byId("history-link").firstElementChild ?? byId("history-link").appendChild(make("a"));
+  link.href = href;
+  say(link, isOffered ? `Show the history of ${readable(key)}` : "");
   byId("history-link").hidden = !isOffered;
 }

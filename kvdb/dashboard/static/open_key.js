@@ -16,6 +16,7 @@ import { newToken, Problem } from "./api.js";
 import { isSame } from "./bytes.js";
 import { Draft } from "./draft.js";
 import { ABSENT, readRecord, writeRecord } from "./records.js";
+import { isStale } from "./stale.js";
 
 const FOLLOW_MS = 500; // the shortest interval between reads of a key that changes
 
@@ -59,7 +60,7 @@ export class OpenKey {
 
   /** The revision that the store has now; null if there is none, or if that is in doubt. */
   get currentRevision() {
-    return ["loaded", "changed"].includes(this.state) && !this.#isBehind ? this.stored.revision : null;
+    return ["loaded", "changed"].includes(this.state) && !this.#isBehind && !isStale() ? this.stored.revision : null;
   }
 
   close() {
