@@ -95,10 +95,10 @@ def test_memory_is_bounded_and_the_node_responds(tmp_path: Path) -> None:
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="no /proc")
 def test_memory_is_bounded_for_all_connections_together(tmp_path: Path) -> None:
     """
-    The connections that were unread for longest are closed, and their memory is freed.
+    Connections that read nothing are closed once others wait, and free their memory.
     """
     with (
-        local_cluster(tmp_path, 1, *LONG_REQUESTS) as cluster,
+        local_cluster(tmp_path, 1, *LONG_REQUESTS, "--memory=256") as cluster,
         contextlib.ExitStack() as clients,
     ):
         node = cluster.leader()
@@ -106,6 +106,6 @@ def test_memory_is_bounded_for_all_connections_together(tmp_path: Path) -> None:
         for _ in range(CONNECTIONS):
             clients.enter_context(contextlib.closing(greedy(node, ASKED[1], 4096)))
         assert node.get("v") == bytes(VALUE_BYTES)
-        cut = "too many responses are unsent (limit unsent_memory)"
+        cut = "read nothing while large reads waited (limit response_memory)"
         until(lambda: cut in node.log, "a connection is closed")
         assert peak_mib(node) < MOST_TOGETHER_MIB
