@@ -77,3 +77,17 @@ def test_an_event_that_waits_in_the_socket_is_already_there(kvdb_member):
             client.put(key, "x" * 20_000)
             witness.get(PATIENCE)
         assert polled.get(0).key == b"/a"
+
+
+def test_events_that_came_together_are_delivered_one_revision_at_a_time():
+    with BlockingCluster().client() as client:
+        first = client.txn([], BOTH).revision
+        for key in "cde":
+            client.put(key, "1")
+        with client.watch(since=first - 1) as watch:
+            assert (watch.get().key, watch.revision) == (b"/a", first - 1)
+            assert [event.key for event in watch.next_revision()] == [b"/b"]
+            assert [event.key for event in watch.next_revision()] == [b"c"]
+            assert watch.revision == first + 1
+        assert watch.get() is None
+        assert watch.revision == first + 1
