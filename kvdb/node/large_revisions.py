@@ -140,10 +140,15 @@ class SelectedChanges:
             size += size_of(changes[-1])
             if size >= SLICE_BYTES or is_over():
                 break
+        self.add_slice(place, start, changes)
+        return changes
+
+    def add_slice(self, place: int, start: int, changes: Sequence[Change]) -> None:
+        """Make `changes`, which begin at `start` in their part, the next slice."""
         end = start + len(changes)
         self.count += len(changes)
-        self._slices.append(_Slice(place, start, end, end == len(events)))
-        return changes
+        self.large.last_slice = self, len(self._slices), changes
+        self._slices.append(_Slice(place, start, end, end == len(self._events(place))))
 
     def _events(self, place: int) -> list[Event]:
         keys = self._keys

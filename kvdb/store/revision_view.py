@@ -14,7 +14,7 @@ from attrs import define, field
 
 from kvdb.store.codecs.record_codec import Event, decode_record
 from kvdb.store.commands import Record
-from kvdb.store.engine.base import Engine, Pair, View
+from kvdb.store.engine.base import Engine, Lookup, Pair, View
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision
 from kvdb.store.history import History, history_key
@@ -22,17 +22,16 @@ from kvdb.store.history import History, history_key
 
 @define(slots=True, eq=False)
 class _ViewReads:
-    """The reading methods of an `Engine`, served by a `View`."""
+    """The reading methods of an `Engine`, served by a `View` and a `Lookup`."""
 
     view: View
+    lookup: Lookup
 
     def scan(self, low: bytes, high: bytes) -> Iterator[Pair]:
         return self.view.scan(low, high)
 
     def get(self, key: bytes) -> bytes | None:
-        for _, value in self.view.scan(key, key + b"\0"):
-            return value
-        return None
+        return self.lookup.get(key)
 
 
 @define(slots=True, eq=False)
@@ -44,14 +43,12 @@ class RevisionView:
 
     _engine: Engine
     revision: int
-    _current: _ViewReads = field(init=False)
-    _past: _ViewReads = field(init=False)
+    _reads: _ViewReads = field(init=False)
+    _batch: WriteBatch = field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        # A view remembers one range of deleted keys that it need not step over again.
-        # Current and past records are looked up in turns, so each has its own view.
-        self._current = _ViewReads(self._engine.open_view())
-        self._past = _ViewReads(self._engine.open_view())
+        self._reads = _ViewReads(self._engine.open_view(), self._engine.open_lookup())
+        self._batch = WriteBatch(cast(Engine, self._reads))
 
     def part(self, number: int) -> Sequence[Event]:
         """
@@ -59,8 +56,7 @@ class RevisionView:
 
         @raise CompactedRevision: the part was swept before the view was opened.
         """
-        batch = WriteBatch(cast(Engine, self._past))
-        parts = History().event_parts(batch, self.revision - 1, first_part=number)
+        parts = History().event_parts(self._batch, self.revision - 1, first_part=number)
         for revision, events, found, _ in parts:
             if (revision, found) == (self.revision, number):
                 return events
@@ -69,16 +65,16 @@ class RevisionView:
 
     def written(self, key: bytes) -> Record:
         """The record of `key`, which the revision has put."""
-        data = self._past.get(history_key(key, self.revision))
-        data = data or self._current.get(b"k" + key)
+        get = self._reads.get
+        data = get(history_key(key, self.revision)) or get(b"k" + key)
         assert data, f"no record of revision {self.revision}"
         return decode_record(data)
 
     def replaced(self, event: Event) -> Record | None:
         """The record that a key had before `event`; None if the key did not exist."""
-        return History().replaced(WriteBatch(cast(Engine, self._past)), event)
+        return History().replaced(self._batch, event)
 
     def close(self) -> None:
         """Let the engine delete the files that it has kept for this view."""
-        self._current.view.close()
-        self._past.view.close()
+        self._reads.view.close()
+        self._reads.lookup.close()
