@@ -140,15 +140,17 @@ class SelectedChanges:
             size += size_of(changes[-1])
             if size >= SLICE_BYTES or is_over():
                 break
-        self.add_slice(place, start, changes)
+        self.add_slice(place, start, changes, start + len(changes) == len(events))
         return changes
 
-    def add_slice(self, place: int, start: int, changes: Sequence[Change]) -> None:
+    def add_slice(
+        self, place: int, start: int, changes: Sequence[Change], ends_part: bool
+    ) -> None:
         """Make `changes`, which begin at `start` in their part, the next slice."""
         end = start + len(changes)
         self.count += len(changes)
         self.large.last_slice = self, len(self._slices), changes
-        self._slices.append(_Slice(place, start, end, end == len(self._events(place))))
+        self._slices.append(_Slice(place, start, end, ends_part))
 
     def _events(self, place: int) -> list[Event]:
         keys = self._keys
