@@ -86,6 +86,8 @@ def test_events_that_came_together_are_delivered_one_revision_at_a_time():
             client.put(key, "1")
         with client.watch(since=first - 1) as watch:
             assert (watch.get().key, watch.revision) == (b"/a", first - 1)
+            with pytest.raises(ValueError, match="timeout"):
+                watch.get(-1)
             assert [event.key for event in watch.next_revision()] == [b"/b"]
             assert [event.key for event in watch.next_revision()] == [b"c"]
             assert watch.revision == first + 1
