@@ -10,6 +10,7 @@ members in it (`kvdb.node.members.abandoned_members`).
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
@@ -37,7 +38,7 @@ class AbandonedMember(NamedTuple):
 
 def parse_abandoned_members(data: bytes) -> list[AbandonedMember]:
     """Return the members in a list, and skip other lines, such as those of a merge."""
-    lines = data.decode("utf-8-sig", "replace").splitlines()
+    lines = data.decode(json.detect_encoding(data), "replace").splitlines()
     rows = (line.partition("#")[0].split() for line in lines)
     return [
         AbandonedMember(*row)
