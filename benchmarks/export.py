@@ -24,7 +24,7 @@ from rich.console import Console
 
 from benchmarks.backup import running
 from benchmarks.process import LOOPBACK, clean_environment
-from kvdb.transfer.formats.json_lines import END_FIELDS, header_fields, key_fields
+from kvdb.transfer.formats.json_lines import END_FIELDS, header_fields, key_line
 from kvdb.transfer.key_source import SourceKey
 from tests.support.host import free_ports
 
@@ -41,7 +41,7 @@ def generate(path: Path, keys: int, value_bytes: int) -> None:
             # The first byte keeps the value from being UTF-8 by chance.
             value = b"\xff" + chance.randbytes(value_bytes - 1)
             entry = SourceKey(b"/key/%09d" % number, value, False)
-            file.write(json.dumps(key_fields(entry)) + "\n")
+            file.write(key_line(entry).decode())
         file.write(json.dumps(END_FIELDS) + "\n")
 
 

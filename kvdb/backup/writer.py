@@ -15,7 +15,6 @@ import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import Final
 
 from attrs import define, evolve, field, frozen
 
@@ -33,9 +32,6 @@ from kvdb.backup.storage.interface import (
     StorageError,
 )
 from kvdb.raft.messages import Entry
-
-BACKUP_SEGMENT_BYTES: Final = 8 << 20
-"""The size at which no more entries are added to a segment."""
 
 
 @frozen(slots=True)

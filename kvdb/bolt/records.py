@@ -197,17 +197,6 @@ def most_field_bytes(size: int, create: int, mod: int, version: int, lease: int)
     return size + 2 * max(length, 2) + 3 * number + (11 if lease else 0)
 
 
-def decode_key_value(data: bytes) -> KeyValue:
-    """
-    Decode etcd's protobuf message `mvccpb.KeyValue`; unknown fields are ignored.
-
-    @raise ValueError: the message is damaged.
-    """
-    message = Message.decode(data)
-    number, text = message.number, message.text
-    return KeyValue(text(1), number(2), number(3), number(4), text(5), number(6))
-
-
 def encode_lease(lease_id: int, seconds: int) -> bytes:
     """
     Encode a lease's id and time to live as etcd's protobuf message `leasepb.Lease`.

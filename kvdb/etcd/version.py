@@ -23,9 +23,6 @@ def cluster_version(version: str) -> str:
     return version.rpartition(".")[0] + ".0"
 
 
-CLUSTER_VERSION: Final = cluster_version(VERSION)
-
-
 def parse_version(text: str) -> str:
     """
     Validate the version of etcd that a member is to report.  Some clients accept

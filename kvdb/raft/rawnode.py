@@ -23,7 +23,7 @@ from collections.abc import Sequence
 
 from attrs import define, field
 
-from kvdb.raft.confchange import Change, encode_conf_change
+from kvdb.raft.confchange import Change
 from kvdb.raft.config import Config, LocalMessage, PeerNotFound
 from kvdb.raft.log import entries_size
 from kvdb.raft.membership import apply_conf_change
@@ -31,7 +31,6 @@ from kvdb.raft.messages import (
     APPEND_THREAD,
     APPLY_THREAD,
     NO_NODE,
-    ConfChange,
     ConfState,
     Entry,
     EntryType,
@@ -119,20 +118,6 @@ class RawNode:
         @raise ProposalDropped: none was appended, and none will be.
         """
         self.propose_entries([Entry(0, 0, EntryType.NORMAL, data) for data in datas])
-
-    def propose_conf_change(self, change: Change) -> None:
-        """
-        Append a membership change; if another one is still pending, an empty entry is
-        appended in its place.
-
-        @raise ProposalDropped: nothing was appended.
-        """
-        kind = (
-            EntryType.CONF_CHANGE
-            if isinstance(change, ConfChange)
-            else EntryType.CONF_CHANGE_V2
-        )
-        self.propose_entries([Entry(0, 0, kind, encode_conf_change(change))])
 
     def propose_entries(self, entries: Sequence[Entry]) -> None:
         """

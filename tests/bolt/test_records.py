@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvdb.bolt.records import (
     KeyValue,
-    decode_key_value,
+    Message,
     encode_fields,
     encode_key_value,
     most_field_bytes,
@@ -19,6 +19,12 @@ NUMBERS = st.integers(0, 2**63 - 1)
 ENTRIES = st.builds(
     KeyValue, st.binary(min_size=1), NUMBERS, NUMBERS, NUMBERS, st.binary(), NUMBERS
 )
+
+
+def decode_key_value(data):
+    message = Message.decode(data)
+    number, text = message.number, message.text
+    return KeyValue(text(1), number(2), number(3), number(4), text(5), number(6))
 
 
 @given(ENTRIES)

@@ -31,7 +31,6 @@ from kvdb.raft.messages import (
 )
 from kvdb.raft.progress import ProgressMap
 from kvdb.raft.raft import ROLE_NAMES
-from kvdb.raft.step import message_name
 from tests.raft.casefile import CommandFailed
 
 INDENT = "  "
@@ -41,6 +40,13 @@ _ENTRY_TYPES = {
     EntryType.CONF_CHANGE: "EntryConfChange",
     EntryType.CONF_CHANGE_V2: "EntryConfChangeV2",
 }
+
+
+def message_name(kind: MessageType) -> str:
+    """The printed name of a message type, such as `MsgAppResp`."""
+    return "Msg" + "".join(word.capitalize() for word in kind.name.split("_"))
+
+
 MESSAGE_TYPES = {message_name(kind): kind for kind in MessageType}
 """Message types by their text forms."""
 

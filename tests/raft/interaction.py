@@ -16,6 +16,7 @@ from typing import Final
 
 from attrs import define, evolve, field
 
+from kvdb.raft.confchange import encode_conf_change
 from kvdb.raft.config import LocalMessage, PeerNotFound, ProposalDropped
 from kvdb.raft.messages import (
     APPEND_THREAD,
@@ -23,6 +24,8 @@ from kvdb.raft.messages import (
     ConfChange,
     ConfChangeTransition,
     ConfChangeV2,
+    Entry,
+    EntryType,
     HardState,
     Message,
     MessageType,
@@ -214,13 +217,15 @@ class Interaction:
                 transition = _TRANSITIONS[value]
         changes = parse_changes(case.input)
         if not v1:
-            raw.propose_conf_change(ConfChangeV2(changes, transition))
+            data = encode_conf_change(ConfChangeV2(changes, transition))
+            raw.propose_entries([Entry(0, 0, EntryType.CONF_CHANGE_V2, data)])
             return
         if len(changes) != 1 or transition is not ConfChangeTransition.AUTO:
             raise CommandFailed(
                 "the older form takes exactly one change, without a transition"
             )
-        raw.propose_conf_change(ConfChange(changes[0].type, changes[0].node_id))
+        data = encode_conf_change(ConfChange(changes[0].type, changes[0].node_id))
+        raw.propose_entries([Entry(0, 0, EntryType.CONF_CHANGE, data)])
 
     def tick_heartbeat(self, case: Case) -> None:
         """Tick for the heartbeat interval."""

@@ -158,13 +158,16 @@ def formats():
     """The versions of each kind of file that can be read; samples/ has such files."""
     from kvdb.backup import file_format, owner, segment
     from kvdb.store import releases
+    from kvdb.store.snapshots.snapshot import SNAPSHOT_FORMAT
     from kvdb.transfer.formats.json_lines import EXPORT_FORMAT
 
     for kind, numbers in {
         "store": releases.STORE_FORMATS,
         "log": releases.LOG_FORMATS,
-        "snapshot": releases.SNAPSHOT_FORMATS,
-        f"backup {file_format.BACKUP_MAGIC.decode()}": releases.BACKUP_FORMATS,
+        "snapshot": range(1, SNAPSHOT_FORMAT + 1),
+        f"backup {file_format.BACKUP_MAGIC.decode()}": range(
+            1, file_format.BACKUP_FORMAT + 1
+        ),
         f"segment {segment.BACKUP_SEGMENT_MAGIC.decode()}": range(
             1, segment.BACKUP_SEGMENT_FORMAT + 1
         ),

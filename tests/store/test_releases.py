@@ -27,13 +27,11 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.releases import (
-    BACKUP_FORMATS,
     COMMAND_VERSIONS,
     KIND_VERSIONS,
     LOG_FORMATS,
     MAX_VERSION,
     OPERATIONS,
-    SNAPSHOT_FORMATS,
     STORE_FORMATS,
     since,
 )
@@ -92,11 +90,11 @@ class Rows(SynchronousTestCase):
     def test_each_format_has_one(self) -> None:
         for formats, newest in (
             (STORE_FORMATS, store_state.STORE_FORMAT),
-            (SNAPSHOT_FORMATS, snapshot.SNAPSHOT_FORMAT),
-            (BACKUP_FORMATS, backup.BACKUP_FORMAT),
             (LOG_FORMATS, log.LOG_FORMAT),
         ):
             self.assertEqual(sorted(formats), list(range(1, newest + 1)))
+        # A second one of these needs a table too, so that it waits for all members.
+        self.assertEqual((snapshot.SNAPSHOT_FORMAT, backup.BACKUP_FORMAT), (1, 1))
 
     def test_the_newest_store_records_the_newest_version(self) -> None:
         """Otherwise a member that is down would block what it is known to have."""

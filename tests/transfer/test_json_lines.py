@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from kvdb.transfer.formats.json_lines import key_fields, key_line
+from kvdb.common.json_fields import text_field
+from kvdb.transfer.formats.json_lines import key_line
 from kvdb.transfer.key_source import SourceKey
 
 
@@ -14,5 +15,8 @@ from kvdb.transfer.key_source import SourceKey
 )
 def test_a_line_is_the_json_of_its_fields(data, has_lease):
     entry = SourceKey(b"/" + data, data, has_lease)
-    expected = json.dumps(key_fields(entry), ensure_ascii=False) + "\n"
+    fields = text_field("key", entry.key) | text_field("value", entry.value)
+    if has_lease:
+        fields["leased"] = True
+    expected = json.dumps(fields, ensure_ascii=False) + "\n"
     assert key_line(entry) == expected.encode()

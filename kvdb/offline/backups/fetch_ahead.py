@@ -40,11 +40,6 @@ def in_thread(download: Download) -> Download:
     return future.result
 
 
-def when_needed(download: Download) -> Download:
-    """A `Start` without threads, for callers that must be deterministic."""
-    return download
-
-
 @define(slots=True, eq=False)
 class Fetcher:
     """Gets segments from `storage`, ahead of time if they were announced."""

@@ -6,7 +6,6 @@ from random import Random
 import pytest
 
 from kvdb.backup.file_format import BadBackup
-from kvdb.offline.backups.fetch_ahead import when_needed
 from kvdb.offline.backups.point_in_time import rebuilt
 from kvdb.store.commands import Put
 from kvdb.store.engine.memory import MemoryEngines
@@ -50,7 +49,7 @@ def found_at(storage, time_ms):
         lambda _: None,
         None,
         time_ms,
-        when_needed,
+        lambda download: download,
         lambda: NOW,
     ) as found:
         return found.store.revision, found.backup_end_ms

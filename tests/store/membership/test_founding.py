@@ -8,7 +8,7 @@ from kvdb.store.commands import Member, OutcomeStatus
 from kvdb.store.engine.memory import MemoryEngines
 from kvdb.store.membership.member_ids import ID_ROTATION, KEEP_IDS, ROTATE_IDS
 from kvdb.store.pair_kinds import KINDS, all_taken_over, kind_of
-from kvdb.store.releases import NEWEST, RECORD_FORMATS, STORE_FORMATS
+from kvdb.store.releases import NEWEST, STORE_FORMATS
 from kvdb.store.store import Store
 from tests.store.command_examples import EXAMPLES
 from tests.support.earlier_release import as_left_by_earlier_release
@@ -39,6 +39,18 @@ def restored(count):
     return store
 
 
+RECORD_FORMATS = {number: set() for number in STORE_FORMATS} | {
+    1: {b"k", b"v", b"h", b"b", b"i", b"j", b"n", b"r", b"mc", b"ms"},
+    2: {b"l", b"a", b"mt", b"u", b"o", b"ma", b"ml"},
+    4: {b"mi", b"mih"},
+}
+"""
+The prefixes of the records that each store format adds.  Clusters created by release
+5ce5d46 have ``mi`` already in format 3.  ``mih`` is newer than format 4, whose readers
+take it for ``mi``.
+"""
+
+
 def kinds_beyond_format(store):
     held = {kind_of(key).prefix for key, _ in store.engine.scan(b"", b"\xff")}
     formats = range(1, store.format_version + 1)
@@ -46,7 +58,6 @@ def kinds_beyond_format(store):
 
 
 def test_every_kind_of_record_has_one_format():
-    assert RECORD_FORMATS.keys() == STORE_FORMATS.keys()
     listed = [prefix for added in RECORD_FORMATS.values() for prefix in added]
     assert sorted(listed) == sorted(kind.prefix for kind in KINDS)
 
