@@ -22,22 +22,30 @@ from kvdb.store.codecs.record_codec import decode_record
 from kvdb.store.commands import Compact, Delete, Put, RecordVersion, RegisterInstance
 from kvdb.store.engine.base import EngineError, Pair
 from kvdb.store.engine.rescue_reader import RescueReader
-from kvdb.store.log_checksum import CHECKSUM_KEY
-from kvdb.store.pair_kinds import HISTORY_RANGES, KINDS, RECORDS, PairKind
-from kvdb.store.store_state import (
-    BOOTSTRAP_INDEX,
+from kvdb.store.layout import (
+    CHECKSUM_KEY,
+    FORMER_MEMBER_PREFIX,
+    LEASE_PREFIX,
+    MEMBER_PREFIX,
+    ROLE_PREFIX,
+    SINGLE_PREFIX,
     STATE_KEY,
-    STORE_FORMAT,
-    encode_state,
+    USER_PREFIX,
 )
+from kvdb.store.pair_kinds import HISTORY_RANGES, KINDS, RECORDS, PairKind
+from kvdb.store.store_state import BOOTSTRAP_INDEX, STORE_FORMAT, encode_state
 from kvdb.wal.log import WriteAheadLog
 
-_SINGLE_KEYS: Final = sorted(one.prefix for one in KINDS if one.prefix[:1] == b"m")
+_SINGLE_KEYS: Final = sorted(
+    one.prefix for one in KINDS if one.prefix[:1] == SINGLE_PREFIX
+)
 """The engine keys of the kinds of which a store has only one record."""
 
 _HISTORY: Final = frozenset(low for low, _ in HISTORY_RANGES)
 
-_TABLES: Final = frozenset({b"l", b"n", b"o", b"r", b"u"})
+_TABLES: Final = frozenset(
+    {LEASE_PREFIX, MEMBER_PREFIX, ROLE_PREFIX, FORMER_MEMBER_PREFIX, USER_PREFIX}
+)
 """The prefixes of the records that a store reads only once, when it is opened."""
 
 

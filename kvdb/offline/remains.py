@@ -44,9 +44,9 @@ from kvdb.raft.messages import NO_NODE, Entry
 from kvdb.store.access.account_change import AccountChange, ChangeAccounts
 from kvdb.store.engine.rescue_reader import RescueReader, StoreUnreadable
 from kvdb.store.engine.rocks import ENGINE_NAME, current_engine
+from kvdb.store.layout import STATE_KEY
 from kvdb.store.pair_kinds import RECORDS, PairKind
 from kvdb.store.store import Store
-from kvdb.store.store_state import STATE_KEY
 from kvdb.wal.filesystem import CannotRead
 from kvdb.wal.instance import InstanceFile, PartsDiffer
 from kvdb.wal.log import WalIdentity, WriteAheadLog

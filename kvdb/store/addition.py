@@ -14,6 +14,7 @@ from kvdb.common.integers import MAX_MAGNITUDE, integer_in
 from kvdb.store.codecs.record_codec import RECORD
 from kvdb.store.commands import Add, GrantLease, Outcome, OutcomeStatus, Reason
 from kvdb.store.keyspace import Keyspace
+from kvdb.store.layout import RECORD_PREFIX
 
 # The results of an outcome are stored and hashed as unsigned 32-bit numbers.
 _SUM: Final = struct.Struct(">q")
@@ -22,7 +23,7 @@ _HALVES: Final = struct.Struct(">II")
 
 def add(keys: Keyspace, command: Add, time_ms: int, index: int) -> Outcome:
     """Apply `command`, which is in the entry at `index`, to `keys`."""
-    current = keys.current(b"k" + command.key)
+    current = keys.current(RECORD_PREFIX + command.key)
     before = 0 if current is None else integer_in(current[RECORD.size :])
     if before is None:
         return Outcome(OutcomeStatus.REFUSED, reason=Reason.NOT_AN_INTEGER)

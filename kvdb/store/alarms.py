@@ -17,14 +17,13 @@ from attrs import define, field
 from kvdb.store.commands import Outcome, OutcomeStatus, Reason, SetAlarm
 from kvdb.store.engine.base import Engine
 from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.layout import ALARMS_KEY
 
 MAX_ALARMS: Final = 1000
 """
 The maximum number of active alarms.  The limit must be equal on all members, so
 changing it requires a new store format.
 """
-
-_KEY: Final = b"ml"
 
 
 def decode_alarms(data: bytes) -> tuple[int, ...]:
@@ -45,7 +44,7 @@ class AlarmTable:
     @classmethod
     def load(cls, engine: Engine) -> AlarmTable:
         """Load the alarms from an engine."""
-        return cls(dict.fromkeys(decode_alarms(engine.get(_KEY) or b"")))
+        return cls(dict.fromkeys(decode_alarms(engine.get(ALARMS_KEY) or b"")))
 
     def set(self, batch: WriteBatch, command: SetAlarm) -> Outcome:
         """
@@ -61,5 +60,5 @@ class AlarmTable:
             return Outcome(OutcomeStatus.REFUSED, reason=Reason.TOO_MANY_ALARMS)
         else:
             self.active[command.member_id] = None
-        batch.changes[_KEY] = struct.pack(f">{len(self.active)}Q", *self.active)
+        batch.changes[ALARMS_KEY] = struct.pack(f">{len(self.active)}Q", *self.active)
         return Outcome(OutcomeStatus.DONE)

@@ -25,6 +25,7 @@ from kvdb.store.codecs.command_codec import Envelope, MemberChange
 from kvdb.store.codecs.record_codec import decode_outcome, encode_outcome
 from kvdb.store.commands import Outcome, OutcomeStatus, Reason
 from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.layout import OUTCOME_PREFIX, TOKEN_PREFIX
 
 MAX_IDEMPOTENCY_KEYS: Final = 100_000
 """
@@ -72,8 +73,10 @@ class IdempotencyTable:
     def records_for(self, tokens: Sequence[bytes]) -> list[bytes]:
         """The engine keys that commands with the idempotency keys `tokens` may read."""
         kept_from = self.next + len(tokens) - MAX_IDEMPOTENCY_KEYS
-        dropped = [b"j" + _U64.pack(number) for number in range(self.first, kept_from)]
-        return [b"i" + token for token in tokens] + dropped
+        dropped = [
+            TOKEN_PREFIX + _U64.pack(number) for number in range(self.first, kept_from)
+        ]
+        return [OUTCOME_PREFIX + token for token in tokens] + dropped
 
     def known(self, batch: WriteBatch, token: bytes, mark: bytes) -> Outcome | None:
         """
@@ -81,7 +84,7 @@ class IdempotencyTable:
         `mark` is a hash of the request's content: if it differs from the stored hash,
         the key was reused for a different request, and the result is a refusal.
         """
-        data = batch.read(b"i" + token)
+        data = batch.read(OUTCOME_PREFIX + token)
         if data is None:
             return None
         outcome, first_mark = decode_outcome(data)
@@ -97,13 +100,13 @@ class IdempotencyTable:
         idempotency key `token`.  The oldest outcome is dropped if the table is full.
         """
         changes = batch.changes
-        changes[b"i" + token] = encode_outcome(outcome, mark)
-        changes[b"j" + _U64.pack(self.next)] = token
+        changes[OUTCOME_PREFIX + token] = encode_outcome(outcome, mark)
+        changes[TOKEN_PREFIX + _U64.pack(self.next)] = token
         self.next += 1
         if self.next - self.first > MAX_IDEMPOTENCY_KEYS:
-            oldest = b"j" + _U64.pack(self.first)
+            oldest = TOKEN_PREFIX + _U64.pack(self.first)
             forgotten = batch.read(oldest)
             assert forgotten is not None, f"no idempotency key {self.first}"
-            changes[b"i" + forgotten] = None
+            changes[OUTCOME_PREFIX + forgotten] = None
             changes[oldest] = None
             self.first += 1

@@ -33,6 +33,7 @@ from kvdb.raft.messages import NO_NODE
 from kvdb.store.commands import RegisterInstance
 from kvdb.store.engine.base import Engine
 from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.layout import CHECKSUM_KEY
 from kvdb.store.store_state import BOOTSTRAP_INDEX
 
 BEGIN_CHECKSUM: Final = RegisterInstance(NO_NODE, 1)
@@ -41,7 +42,6 @@ The command that makes every member begin the checksum again.  It registers a da
 directory for the nonexistent member 0, which earlier releases ignore.
 """
 
-CHECKSUM_KEY: Final = b"mih"
 
 MARK_ENTRIES: Final = 16
 """A member remembers its checksum at each index that is a multiple of this number."""

@@ -19,6 +19,14 @@ from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import RECORD, Event
 from kvdb.store.commands import Member, Record
 from kvdb.store.history import part_key
+from kvdb.store.layout import (
+    ATTACHED_PREFIX,
+    LEASE_PREFIX,
+    OUTCOME_PREFIX,
+    RECORD_PREFIX,
+    ROLE_PREFIX,
+    USER_PREFIX,
+)
 from kvdb.store.leases import Lease
 
 _U64: Final = struct.Struct(">Q")
@@ -71,9 +79,9 @@ def check_record(found: tuple[bytes, Record], beside: Beside) -> None:
     if not record.lease:
         return
     lease = _U64.pack(record.lease)
-    if beside.get(b"a" + lease + key) is not None:
+    if beside.get(ATTACHED_PREFIX + lease + key) is not None:
         return
-    if beside.get(b"l" + lease) is None:
+    if beside.get(LEASE_PREFIX + lease) is None:
         raise WrongPair(
             f"a key has outlived its lease {record.lease:016x}: an earlier release of"
             " kvdb restored it without attaching it, or it came so from etcd",
@@ -105,9 +113,9 @@ def check_attached(found: tuple[int, bytes], beside: Beside) -> None:
     own record must name that lease.
     """
     lease, key = found
-    if beside.get(b"l" + _U64.pack(lease)) is None:
+    if beside.get(LEASE_PREFIX + _U64.pack(lease)) is None:
         raise ValueError(f"a key is attached to lease {lease:016x}, which is missing")
-    record = beside.get(b"k" + key)
+    record = beside.get(RECORD_PREFIX + key)
     if record is None or RECORD.unpack_from(record)[3] != lease:
         raise ValueError(f"lease {lease:016x} has a key that does not name it")
 
@@ -155,7 +163,7 @@ def check_token(found: tuple[int, bytes], beside: Beside) -> None:
     Check that an idempotency key in the oldest-first list of such keys also has the
     outcome of its request stored.
     """
-    if beside.get(b"i" + found[1]) is None:
+    if beside.get(OUTCOME_PREFIX + found[1]) is None:
         raise ValueError("the outcome is missing")
 
 
@@ -168,7 +176,7 @@ def check_member(found: tuple[int, Member], beside: Beside) -> None:
 def check_user(found: tuple[bytes, UserRecord], beside: Beside) -> None:
     """Check that every role of a user exists."""
     for role in found[1].roles:
-        if role != ROOT and beside.get(b"o" + role) is None:
+        if role != ROOT and beside.get(ROLE_PREFIX + role) is None:
             raise ValueError("a user has a role that is missing")
 
 
@@ -176,7 +184,7 @@ def check_accounts(state: AccountState, beside: Beside) -> None:
     """
     Check that a user `root` with the role `root` exists if access control is enabled.
     """
-    root = beside.get(b"u" + ROOT)
+    root = beside.get(USER_PREFIX + ROOT)
     if state.is_enabled and (root is None or ROOT not in decode_user(root).roles):
         raise WrongPair(
             "users and roles are enabled, but there is no user root: an earlier release"

@@ -30,6 +30,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from attrs import asdict, evolve, frozen
 
+from kvdb.store import layout
 from kvdb.store import pair_checks as checks
 from kvdb.store.access.accounts import (
     decode_accounts,
@@ -50,7 +51,7 @@ from kvdb.store.commands import Member, Record
 from kvdb.store.engine.base import Engine, Pair
 from kvdb.store.history import decode_events_name, decode_history_key
 from kvdb.store.leases import Lease, attachment, decode_lease, encode_lease
-from kvdb.store.log_checksum import CHECKSUM_KEY, decode_checksum
+from kvdb.store.log_checksum import decode_checksum
 from kvdb.store.membership.replacements import decode_replacement
 from kvdb.store.pair_checks import Beside
 from kvdb.store.store_state import BOOTSTRAP_INDEX, StoreFormatError, decode_state
@@ -101,7 +102,11 @@ class PairKind(Generic[T]):
 
     def scan(self, engine: Engine) -> Iterator[Pair]:
         """Yield the key and value of every record of this kind in `engine`."""
-        end = CHECKSUM_KEY if self.prefix == b"mi" else _prefix_end(self.prefix)
+        end = (
+            layout.CHECKSUM_KEY
+            if self.prefix == layout.ID_FORM_KEY
+            else _prefix_end(self.prefix)
+        )
         return engine.scan(self.prefix, end)
 
 
@@ -150,7 +155,7 @@ def _without_token_key(key: bytes, value: bytes) -> Iterable[Pair]:
 
 def _show_member(found: tuple[int, Member], beside: Beside) -> Fields:
     member = found[1]
-    conf = beside.get(b"mc")
+    conf = beside.get(layout.MEMBERSHIP_KEY)
     is_learner = conf is not None and member.id in decode_conf_state(conf).learners
     fields = asdict(evolve(member, learner=is_learner))
     return fields | {"instance_id": f"{member.instance_id:016x}"}
@@ -195,7 +200,7 @@ def _decode_replaced(name: bytes, value: bytes) -> tuple[int, Record | None]:
 
 
 RECORDS: Final = PairKind(
-    b"k",
+    layout.RECORD_PREFIX,
     "key",
     "kvdb.store.keyspace",
     lambda name, value: (name, decode_record(value)),
@@ -204,7 +209,7 @@ RECORDS: Final = PairKind(
     _show_record,
 )
 MEMBERS: Final = PairKind(
-    b"n",
+    layout.MEMBER_PREFIX,
     "member",
     "kvdb.store.membership.members",
     lambda name, value: (_number(name), decode_member(value)),
@@ -213,21 +218,21 @@ MEMBERS: Final = PairKind(
     _show_member,
 )
 MEMBERSHIP: Final = PairKind(
-    b"mc",
+    layout.MEMBERSHIP_KEY,
     "membership",
     "kvdb.store.membership.members",
     lambda _, value: decode_conf_state(value),
     None,
 )
 OUTCOMES: Final = PairKind(
-    b"i",
+    layout.OUTCOME_PREFIX,
     "outcome",
     "kvdb.store.idempotency",
     lambda _, value: decode_outcome(value),
     _copy_unchanged,
 )
 TOKENS: Final = PairKind(
-    b"j",
+    layout.TOKEN_PREFIX,
     "idempotency key",
     "kvdb.store.idempotency",
     lambda name, value: (_number(name), value),
@@ -235,7 +240,7 @@ TOKENS: Final = PairKind(
     checks.check_token,
 )
 ACCOUNTS: Final = PairKind(
-    b"ma",
+    layout.ACCOUNTS_KEY,
     "accounts",
     "kvdb.store.access.accounts",
     lambda _, value: decode_accounts(value),
@@ -248,28 +253,28 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
     MEMBERS,
     MEMBERSHIP,
     PairKind(
-        b"r",
+        layout.FORMER_MEMBER_PREFIX,
         "former member",
         "kvdb.store.membership.members",
         lambda name, value: (_number(name), value and decode_replacement(value)),
         None,
     ),
     PairKind(
-        b"mi",
+        layout.ID_FORM_KEY,
         "form of member ids",
         "kvdb.store.membership.member_ids",
         lambda _, value: _number(value),
         None,
     ),
     PairKind(
-        CHECKSUM_KEY,
+        layout.CHECKSUM_KEY,
         "checksum of entries",
         "kvdb.store.log_checksum",
         lambda _, value: decode_checksum(value),
         None,
     ),
     PairKind(
-        b"ms",
+        layout.STATE_KEY,
         "state",
         "kvdb.store.store_state",
         lambda _, value: decode_state(value),
@@ -277,7 +282,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
     ),
     ACCOUNTS,
     PairKind(
-        b"u",
+        layout.USER_PREFIX,
         "user",
         "kvdb.store.access.accounts",
         lambda name, value: (name.decode(), decode_user(value)),
@@ -285,14 +290,14 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         checks.check_user,
     ),
     PairKind(
-        b"o",
+        layout.ROLE_PREFIX,
         "role",
         "kvdb.store.access.accounts",
         lambda name, value: (name.decode(), decode_role(value)),
         _copy_unchanged,
     ),
     PairKind(
-        b"ml",
+        layout.ALARMS_KEY,
         "alarms",
         "kvdb.store.alarms",
         lambda _, value: decode_alarms(value),
@@ -300,7 +305,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         show=lambda active, _: {"members": list(active)},
     ),
     PairKind(
-        b"mt",
+        layout.CLOCK_KEY,
         "lease clock",
         "kvdb.store.leases",
         lambda _, value: _number(value),
@@ -308,7 +313,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         show=lambda clock_ms, _: {"milliseconds": clock_ms},
     ),
     PairKind(
-        b"l",
+        layout.LEASE_PREFIX,
         "lease",
         "kvdb.store.leases",
         lambda name, value: decode_lease(_number(name), value),
@@ -317,7 +322,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         _show_lease,
     ),
     PairKind(
-        b"a",
+        layout.ATTACHED_PREFIX,
         "attached key",
         "kvdb.store.leases",
         _numbered_key,
@@ -327,7 +332,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
     OUTCOMES,
     TOKENS,
     PairKind(
-        b"v",
+        layout.REPLACED_PREFIX,
         "replaced record",
         "kvdb.store.history",
         _decode_replaced,
@@ -335,7 +340,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         checks.check_replaced,
     ),
     PairKind(
-        b"h",
+        layout.EVENTS_PREFIX,
         "events",
         "kvdb.store.history",
         lambda name, value: (*decode_events_name(name), decode_events(value)),
@@ -343,7 +348,7 @@ KINDS: Final[tuple[PairKind[Any], ...]] = (
         checks.check_events,
     ),
     PairKind(
-        b"b",
+        layout.MARK_PREFIX,
         "size of the history",
         "kvdb.store.history",
         lambda name, value: (_number(name), _number(value)),

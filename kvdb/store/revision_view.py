@@ -18,6 +18,7 @@ from kvdb.store.engine.base import Engine, Lookup, Pair, View
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.errors import CompactedRevision
 from kvdb.store.history import History, history_key
+from kvdb.store.layout import RECORD_PREFIX
 
 
 @define(slots=True, eq=False)
@@ -66,7 +67,7 @@ class RevisionView:
     def written(self, key: bytes) -> Record:
         """The record of `key`, which the revision has put."""
         get = self._reads.get
-        data = get(history_key(key, self.revision)) or get(b"k" + key)
+        data = get(history_key(key, self.revision)) or get(RECORD_PREFIX + key)
         assert data, f"no record of revision {self.revision}"
         return decode_record(data)
 

@@ -12,9 +12,9 @@ from kvdb.raft.messages import Entry
 from kvdb.store.codecs.command_codec import join_commands
 from kvdb.store.commands import Put
 from kvdb.store.engine.memory import MemoryEngines
+from kvdb.store.layout import STATE_KEY
 from kvdb.store.pair_kinds import all_taken_over, pairs_taken_over
 from kvdb.store.store import Store
-from kvdb.store.store_state import STATE_KEY
 from tests.support.entries import encoded
 from tests.support.everything import CLUSTER_ID, MEMBERS
 

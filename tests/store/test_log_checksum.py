@@ -7,13 +7,8 @@ from attrs import evolve
 
 from kvdb.store.commands import Compact, Put
 from kvdb.store.engine.memory import MemoryEngines
-from kvdb.store.log_checksum import (
-    BEGIN_CHECKSUM,
-    CHECKSUM_KEY,
-    MARK_ENTRIES,
-    MAX_MARKS,
-    LogChecksum,
-)
+from kvdb.store.layout import CHECKSUM_KEY
+from kvdb.store.log_checksum import BEGIN_CHECKSUM, MARK_ENTRIES, MAX_MARKS, LogChecksum
 from kvdb.store.store import Store
 from tests.support.entries import bootstrap, do, entry
 

@@ -27,6 +27,7 @@ from kvdb.offline.sources import Source
 from kvdb.store.commands import Member
 from kvdb.store.engine.base import Pair
 from kvdb.store.engine.memory import MemoryEngines
+from kvdb.store.layout import SINGLE_PREFIX
 from kvdb.store.pair_kinds import (
     MEMBERS,
     MEMBERSHIP,
@@ -125,7 +126,7 @@ class _BackupState:
 
     def add(self, pairs: Iterable[Pair]) -> None:
         for key, value in pairs:
-            if key.startswith(b"m"):
+            if key.startswith(SINGLE_PREFIX):
                 self._state[key] = value
             kind = kind_of(key)
             if kind is MEMBERS:

@@ -36,6 +36,7 @@ from kvdb.store.codecs.record_codec import (
 from kvdb.store.engine.base import Engine, Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.history import History, history_key
+from kvdb.store.layout import RECORD_PREFIX
 
 REPLAYED_CHANGES: Final = 2000
 """The most changes from an etcd database that are read ahead and replayed together."""
@@ -134,7 +135,7 @@ class KeyReplay:
             for revision, name, record in some:
                 if revision != self.revision:
                     self._end_revision(revision)
-                if name == b"k":
+                if name == RECORD_PREFIX:
                     continue  # `etcdutl snapshot restore --bump-revision` wrote it
                 if revision > compacted:
                     self._note_change(name[1:], batch.read(name), record)
@@ -257,12 +258,12 @@ def _decode_change(name: bytes, data: bytes) -> _Change:
         raise ValueError(f"the record of revision {revision} is damaged") from None
     key = entry.key
     if not data or (mark and key):
-        return revision, b"k" + key, None
+        return revision, RECORD_PREFIX + key, None
     create, version = entry.create_revision, entry.version
     if not (key and version > 0 and 0 < create <= entry.mod_revision == revision):
         raise ValueError(f"the record of revision {revision} is damaged")
     head = RECORD.pack(create, revision, version, entry.lease & _U64_MASK)
-    return revision, b"k" + key, head + entry.value
+    return revision, RECORD_PREFIX + key, head + entry.value
 
 
 def _follows(old: bytes | None, new: bytes | None, revision: int) -> bool:

@@ -35,6 +35,7 @@ from kvdb.store.codecs.field_codec import FieldReader, encode_text
 from kvdb.store.commands import Outcome, OutcomeStatus, Reason
 from kvdb.store.engine.base import Engine
 from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.layout import ACCOUNTS_KEY, ROLE_END, ROLE_PREFIX, USER_END, USER_PREFIX
 
 ROOT: Final = b"root"
 """
@@ -54,7 +55,6 @@ The maximum number of key ranges on which one role has permissions.  Changing th
 requires a new store format.
 """
 
-_STATE_KEY: Final = b"ma"
 _STATE: Final = struct.Struct(">BQQ")
 
 
@@ -161,9 +161,15 @@ class AccountTable:
     @classmethod
     def load(cls, engine: Engine) -> AccountTable:
         """Load all users and roles from an engine."""
-        users = {name[1:]: decode_user(data) for name, data in engine.scan(b"u", b"v")}
-        roles = {name[1:]: decode_role(data) for name, data in engine.scan(b"o", b"p")}
-        data = engine.get(_STATE_KEY)
+        users = {
+            name[1:]: decode_user(data)
+            for name, data in engine.scan(USER_PREFIX, USER_END)
+        }
+        roles = {
+            name[1:]: decode_role(data)
+            for name, data in engine.scan(ROLE_PREFIX, ROLE_END)
+        }
+        data = engine.get(ACCOUNTS_KEY)
         return cls(
             users, roles, AccountState() if data is None else decode_accounts(data)
         )
@@ -205,7 +211,7 @@ class AccountTable:
 
     def _set_state(self, batch: WriteBatch, state: AccountState) -> None:
         self.state = state
-        batch.changes[_STATE_KEY] = encode_accounts(state)
+        batch.changes[ACCOUNTS_KEY] = encode_accounts(state)
 
     def _advance_revision(self, batch: WriteBatch, *, revokes: bool = False) -> None:
         """
@@ -220,13 +226,13 @@ class AccountTable:
 
     def _put_user(self, batch: WriteBatch, name: bytes, user: UserRecord) -> None:
         self.users[name] = user
-        batch.changes[b"u" + name] = encode_user(user)
+        batch.changes[USER_PREFIX + name] = encode_user(user)
 
     def _put_role(
         self, batch: WriteBatch, name: bytes, grants: tuple[KeyGrant, ...]
     ) -> None:
         self.roles[name] = grants
-        batch.changes[b"o" + name] = encode_role(grants)
+        batch.changes[ROLE_PREFIX + name] = encode_role(grants)
 
     # One method for each `AccountChange`.  Each returns why it refused, or None.
 
@@ -269,7 +275,7 @@ class AccountTable:
         if command.name not in self.users:
             return Reason.NO_USER
         del self.users[command.name]
-        batch.changes[b"u" + command.name] = None
+        batch.changes[USER_PREFIX + command.name] = None
         self._advance_revision(batch, revokes=True)
         return None
 
@@ -328,7 +334,7 @@ class AccountTable:
         if command.name not in self.roles:
             return Reason.NO_ROLE
         del self.roles[command.name]
-        batch.changes[b"o" + command.name] = None
+        batch.changes[ROLE_PREFIX + command.name] = None
         for name, user in self.users.items():
             if command.name in user.roles:
                 self._take_role(batch, name, user, command.name)

@@ -23,6 +23,7 @@ from kvdb.store.engine.base import Pair
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.engine.record_cache import RecordCache
 from kvdb.store.keyspace import Keyspace
+from kvdb.store.layout import RECORD_PREFIX
 from kvdb.store.ranges.range_part import TIMED_BYTES
 from kvdb.store.transaction import Transaction
 from kvdb.store.transactor import Plan, plan_transaction
@@ -109,7 +110,7 @@ def _sample(keys: Keyspace, lease_id: int, low: bytes) -> Iterator[Pair]:
     record = b""
     for number, key in enumerate(keys.leases.keys_of(keys.batch, lease_id, low)):
         if number < SAMPLED_KEYS or number % SAMPLED_KEYS == 0:
-            record = keys.batch.read(b"k" + key) or b""
+            record = keys.batch.read(RECORD_PREFIX + key) or b""
         yield key, record
 
 

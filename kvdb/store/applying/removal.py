@@ -19,6 +19,7 @@ from kvdb.store.codecs.command_codec import CommandType
 from kvdb.store.codecs.record_codec import EVENT, EXPIRED, JOINS, RECORD
 from kvdb.store.engine.base import LongWrite, Pair
 from kvdb.store.history import deletion_records
+from kvdb.store.layout import RECORD_PREFIX
 from kvdb.store.leases import Lease, abandonment_record, attachment, lease_of
 from kvdb.store.ranges.key_index import RECENT_CHANGES, bounds_of
 
@@ -97,7 +98,7 @@ def prepare_removal(
         del found[-KEYS_AT_ONCE:]
         _add(removal, some, attached, revision, time_ms, operation)
         if not is_marked:
-            write.add([(b"k" + key, None) for key, _ in some])
+            write.add([(RECORD_PREFIX + key, None) for key, _ in some])
         if pace.is_over():
             yield
     yield from _detach(removal, attached, leases, revision, pace)

@@ -21,6 +21,7 @@ from kvdb.store.access.accounts import AccountTable
 from kvdb.store.commands import Member
 from kvdb.store.engine.batch import WriteBatch
 from kvdb.store.keyspace import Keyspace
+from kvdb.store.layout import ATTACHED_PREFIX
 from kvdb.store.leases import LeaseTable
 from kvdb.store.membership.member_ids import ROTATE_IDS
 from kvdb.store.membership.members import MemberTable
@@ -80,7 +81,7 @@ def adopt_restored_data(keys: Keyspace, accounts: AccountTable, revision: int) -
 
 def _remove_stray_attachments(batch: WriteBatch, leases: LeaseTable) -> None:
     """Remove the engine records that attach keys to leases that do not exist."""
-    after = b"a"
+    after = ATTACHED_PREFIX
     while stray := list(islice(leases.stray(batch.engine, after), _REMOVALS_PER_WRITE)):
         batch.changes.update(dict.fromkeys(stray))
         batch.write()

@@ -32,6 +32,7 @@ from kvdb.raft.messages import NO_NODE
 from kvdb.store.commands import RegisterInstance
 from kvdb.store.engine.base import Engine
 from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.layout import ID_FORM_KEY
 
 ID_ROTATION: Final = 32
 """
@@ -61,7 +62,6 @@ data directory for the nonexistent member 0, so it changes nothing in the engine
 earlier releases ignore it.
 """
 
-_KEY: Final = b"mi"
 _U64: Final = struct.Struct(">Q")
 
 
@@ -89,7 +89,7 @@ class MemberIdForm:
 
         @param store_format: the version of the format of the store in `engine`.
         """
-        recorded = int.from_bytes(engine.get(_KEY) or b"", "big")
+        recorded = int.from_bytes(engine.get(ID_FORM_KEY) or b"", "big")
         # In an earlier format only a founder of release 5ce5d46 can have written the
         # record, so other members may lack it.
         return cls(recorded, recorded > 0 and store_format < ROTATION_FORMAT)
@@ -131,4 +131,4 @@ class MemberIdForm:
             self.expect_no_rotation()
         elif command == ROTATE_IDS and store_format >= ROTATION_FORMAT:
             self.recorded, self.is_pending = ID_ROTATION, False
-            batch.changes[_KEY] = _U64.pack(ID_ROTATION)
+            batch.changes[ID_FORM_KEY] = _U64.pack(ID_ROTATION)

@@ -39,6 +39,13 @@ from kvdb.store.commands import (
 )
 from kvdb.store.engine.base import Engine
 from kvdb.store.engine.batch import WriteBatch
+from kvdb.store.layout import (
+    FORMER_MEMBER_END,
+    FORMER_MEMBER_PREFIX,
+    MEMBER_END,
+    MEMBER_PREFIX,
+    MEMBERSHIP_KEY,
+)
 from kvdb.store.membership.member_ids import MemberIdForm
 from kvdb.store.membership.peer_urls import is_same_place
 from kvdb.store.membership.replacements import (
@@ -48,7 +55,6 @@ from kvdb.store.membership.replacements import (
     replacement_of,
 )
 
-_CONF_STATE_KEY: Final = b"mc"
 _U64: Final = struct.Struct(">Q")
 
 
@@ -88,15 +94,18 @@ class MemberTable:
         """
         Load the membership from an engine whose store has the format `store_format`.
         """
-        data = engine.get(_CONF_STATE_KEY)
-        removed = {_U64.unpack(key[1:])[0]: one for key, one in engine.scan(b"r", b"s")}
+        data = engine.get(MEMBERSHIP_KEY)
+        removed = {
+            _U64.unpack(key[1:])[0]: one
+            for key, one in engine.scan(FORMER_MEMBER_PREFIX, FORMER_MEMBER_END)
+        }
         conf_state = decode_conf_state(data) if data else ConfState()
         members = cls({}, set(removed), conf_state)
         members.replacements = {
             node: decode_replacement(one) for node, one in removed.items() if one
         }
         members._rebuild_by_id(
-            decode_member(data) for _, data in engine.scan(b"n", b"o")
+            decode_member(data) for _, data in engine.scan(MEMBER_PREFIX, MEMBER_END)
         )
         members.id_form = MemberIdForm.load(engine, store_format)
         return members
@@ -106,9 +115,9 @@ class MemberTable:
     ) -> None:
         """Replace the membership by `members`, and forget all former members."""
         for node in self.by_id:
-            batch.changes[b"n" + _U64.pack(node)] = None
+            batch.changes[MEMBER_PREFIX + _U64.pack(node)] = None
         for node in self.removed:
-            batch.changes[b"r" + _U64.pack(node)] = None
+            batch.changes[FORMER_MEMBER_PREFIX + _U64.pack(node)] = None
         self.by_id, self.removed, self.replacements = {}, set(), {}
         for member in members:
             self._put(batch, member)
@@ -125,8 +134,8 @@ class MemberTable:
         if kind is ConfChangeType.REMOVE_NODE:
             member = self.by_id.pop(node)
             self.removed.add(node)
-            batch.changes[b"n" + _U64.pack(node)] = None
-            batch.changes[b"r" + _U64.pack(node)] = b""
+            batch.changes[MEMBER_PREFIX + _U64.pack(node)] = None
+            batch.changes[FORMER_MEMBER_PREFIX + _U64.pack(node)] = b""
             if record.replaces:
                 begun = replacement_of(member, record.time_ms, self.replacements)
                 self._put_replacement(batch, node, begun)
@@ -169,12 +178,12 @@ class MemberTable:
     def set_conf_state(self, batch: WriteBatch, conf_state: ConfState) -> None:
         """Record which members are voters and which are learners."""
         self.conf_state = conf_state
-        batch.changes[_CONF_STATE_KEY] = encode_conf_state(conf_state)
+        batch.changes[MEMBERSHIP_KEY] = encode_conf_state(conf_state)
         self._rebuild_by_id(self.by_id.values())
 
     def _put(self, batch: WriteBatch, member: Member) -> None:
         self.by_id[member.id] = member
-        batch.changes[b"n" + _U64.pack(member.id)] = encode_member(member)
+        batch.changes[MEMBER_PREFIX + _U64.pack(member.id)] = encode_member(member)
         # Whoever takes the URL is the successor, even if an operator was first.
         for node, one in list(self.replacements.items()):
             if not one.successor and is_same_place(one.url, member.url):
@@ -182,7 +191,7 @@ class MemberTable:
 
     def _put_replacement(self, batch: WriteBatch, node: int, one: Replacement) -> None:
         self.replacements[node] = one
-        batch.changes[b"r" + _U64.pack(node)] = encode_replacement(one)
+        batch.changes[FORMER_MEMBER_PREFIX + _U64.pack(node)] = encode_replacement(one)
 
     def _rebuild_by_id(self, members: Iterable[Member]) -> None:
         learners = self.conf_state.learners

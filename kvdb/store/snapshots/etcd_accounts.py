@@ -26,6 +26,7 @@ from kvdb.store.access.account_change import KeyGrant
 from kvdb.store.access.accounts import AccountState, decode_role, decode_user
 from kvdb.store.access.first_enabling import WAS_ENABLED
 from kvdb.store.engine.base import Pair, View
+from kvdb.store.layout import ROLE_END, ROLE_PREFIX, USER_END, USER_PREFIX
 
 UNMATCHED_BCRYPT: Final = b"$2a$10$" + b"." * 53
 """A valid bcrypt hash whose checksum is all zeros, so that no password matches it."""
@@ -40,7 +41,7 @@ def auth_pairs(state: AccountState) -> Iterator[Pair]:
 
 def user_pairs(view: View) -> Iterator[Pair]:
     """Yield the users in `view` as the records of etcd's bucket `authUsers`."""
-    for key, data in view.scan(b"u", b"v"):
+    for key, data in view.scan(USER_PREFIX, USER_END):
         record, password = decode_user(data), b""
         if record.secret:
             hashed = parse_hashed(record.secret.decode())
@@ -51,7 +52,7 @@ def user_pairs(view: View) -> Iterator[Pair]:
 
 def role_pairs(view: View) -> Iterator[Pair]:
     """Yield the roles in `view` as the records of etcd's bucket `authRoles`."""
-    for key, data in view.scan(b"o", b"p"):
+    for key, data in view.scan(ROLE_PREFIX, ROLE_END):
         name = key[1:]
         if name != WAS_ENABLED:
             yield name, encode_etcd_role(name, map(_permission, decode_role(data)))
