@@ -16,15 +16,15 @@ from kvdb.deploy.record import RECORD_FILE, Record
 
 def timer_changes(record: Record, target: Target) -> list[str]:
     """Describe the change that the timer of a surveyed machine needs, if any."""
-    timer = target.survey["timer"]
+    timer = target.survey.timer
     if record.nightly_backup:
-        if not (timer["is_enabled"] and timer["is_active"]):
+        if not (timer.is_enabled and timer.is_active):
             return ["turn on the nightly backup"]
-        is_watched = timer["is_managed"] or timer["is_watched_only"]
+        is_watched = timer.is_managed or timer.is_watched_only
         return [] if is_watched else ["begin to check the nightly backup"]
-    if timer["is_managed"]:
+    if timer.is_managed:
         return ["turn off the nightly backup"]
-    return ["stop checking the nightly backup"] if timer["is_watched_only"] else []
+    return ["stop checking the nightly backup"] if timer.is_watched_only else []
 
 
 def backup_notes(record: Record, targets: Sequence[Target]) -> list[str]:
@@ -43,9 +43,9 @@ def backup_notes(record: Record, targets: Sequence[Target]) -> list[str]:
 
 def _backs_up(record: Record, target: Target) -> bool:
     """Whether a machine takes backups while `nightly-backup` is off."""
-    timer = target.survey["timer"]
+    timer = target.survey.timer
     return (
-        (timer["is_enabled"] and timer["is_active"] and not timer["is_managed"])
+        (timer.is_enabled and timer.is_active and not timer.is_managed)
         or bool(templates.member_options(record, target.machine).get("backup-url"))
-        or "KVDB_BACKUP_URL" in target.survey["variables"]
+        or "KVDB_BACKUP_URL" in target.survey.variables
     )

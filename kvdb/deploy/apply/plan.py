@@ -11,6 +11,7 @@ from attrs import define, field, frozen
 from kvdb.common.toml_text import parse_toml
 from kvdb.deploy.administrator import Administrator
 from kvdb.deploy.apply.connection import Remote
+from kvdb.deploy.apply.survey import Survey
 from kvdb.deploy.install import Action
 from kvdb.deploy.record import Machine
 from kvdb.deploy.templates import REJOIN_OPTION
@@ -63,7 +64,7 @@ class Target:
     """
     A machine, and what this run does to it.
 
-    @ivar survey: the result of `Agent.survey`.
+    @ivar survey: the state of the machine; unset until it has responded.
     @ivar is_ours: whether the machine has, or had, a member of this cluster.
     @ivar build: the directory in /opt/kvdb/releases from which its member will run.
     @ivar needs_build: whether that directory has yet to be made.
@@ -75,7 +76,7 @@ class Target:
 
     machine: Machine
     remote: Remote
-    survey: dict[str, Any] = field(factory=dict)
+    survey: Survey = field(init=False, eq=False)
     is_ours: bool = False
     build: str = ""
     needs_build: bool = False
@@ -94,7 +95,7 @@ class Target:
     def marker(self) -> dict[str, Any]:
         """The installed `machine.toml`; empty if there is none, or a damaged one."""
         try:
-            return parse_toml(self.survey["marker"])
+            return parse_toml(self.survey.marker)
         except ValueError:
             return {}
 
@@ -107,14 +108,14 @@ class Target:
     def rejoins(self) -> bool:
         """Whether the installed member replaces itself if it has lost its data."""
         try:
-            return parse_toml(self.survey["config"]).get(REJOIN_OPTION) is True
+            return parse_toml(self.survey.config).get(REJOIN_OPTION) is True
         except ValueError:
             return False
 
     @property
     def versions(self) -> list[Version]:
         """The version of this cluster's directory that the machine has, if any."""
-        return parse_versions(self.survey["version"]) if self.is_ours else []
+        return parse_versions(self.survey.version) if self.is_ours else []
 
     @property
     def intention(self) -> str:

@@ -59,7 +59,7 @@ def usable_certificates(
 def needs_certificates(admin: Administrator, target: Target) -> bool:
     """Whether the machine lacks its certificates or the CAs that it should trust."""
     trusted = (admin.path / CA_FILE).read_text("utf-8")
-    return not keeps_certificates(admin, target) or target.survey["trusted"] != trusted
+    return not keeps_certificates(admin, target) or target.survey.trusted != trusted
 
 
 def renew_if_due(admin: Administrator, targets: Sequence[Target]) -> str:
@@ -124,7 +124,7 @@ def reminders(admin: Administrator) -> list[str]:
 
 def _installed(target: Target) -> list[x509.Certificate]:
     """Return the member's two certificates; none if a file is missing or damaged."""
-    texts = [target.survey["certificates"].get(one, "") for one in _CERTIFICATE_FILES]
+    texts = [target.survey.certificates.get(one, "") for one in _CERTIFICATE_FILES]
     try:
         found = [x509.load_pem_x509_certificate(one.encode()) for one in texts]
     except ValueError:
