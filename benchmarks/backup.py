@@ -29,18 +29,18 @@ from rich.console import Console
 
 from benchmarks.process import LOOPBACK, Process, clean_environment, kill_all
 from benchmarks.systems.kvdb import TWISTD
-from kvdb.node.backup.online import Backups
-from kvdb.offline.backups.archive import verify
-from kvdb.offline.directory import real_disk
-from kvdb.offline.files import real_filesystem
-from kvdb.offline.fsck import fsck
-from kvdb.offline.restore import NewCluster, Restored, restore
-from kvdb.raft.messages import Entry
-from kvdb.store.codecs.command_codec import encode_command, join_commands
-from kvdb.store.commands import Member, Put
-from kvdb.store.engine.rocks import RocksEngines
-from kvdb.store.store import Store
-from kvdb.wal.unsynced import this_boot
+from kvdb.core.node.backup.online import Backups
+from kvdb.core.raft.messages import Entry
+from kvdb.core.store.codecs.command_codec import encode_command, join_commands
+from kvdb.core.store.commands import Member, Put
+from kvdb.core.store.engine.rocks import RocksEngines
+from kvdb.core.store.store import Store
+from kvdb.core.wal.unsynced import this_boot
+from kvdb.tools.offline.backups.archive import verify
+from kvdb.tools.offline.directory import real_disk
+from kvdb.tools.offline.files import real_filesystem
+from kvdb.tools.offline.fsck import fsck
+from kvdb.tools.offline.restore import NewCluster, Restored, restore
 from tests.support.host import free_ports
 
 MEMBERS: Final = 3

@@ -23,7 +23,7 @@ import grpc
 from rich.console import Console
 
 from benchmarks.process import LOOPBACK
-from kvdb.etcd.messages import SnapshotResponse, StatusResponse, TxnRequest
+from kvdb.api.etcd.messages import SnapshotResponse, StatusResponse, TxnRequest
 from tests.support.host import free_ports
 
 MAX_RESTORE_BYTES: Final = 300_000_000
@@ -85,7 +85,7 @@ def time_restore(snapshot: Path) -> tuple[float, float, int]:
     """Restore `snapshot`; return the seconds, the CPU seconds, and the peak memory."""
     target = snapshot.with_suffix(".kvdb")
     command = [
-        *(sys.executable, "-m", "kvdb.cli", "snapshot", "restore", str(snapshot)),
+        *(sys.executable, "-m", "kvdb.tools.cli", "snapshot", "restore", str(snapshot)),
         *("--id=1", f"--cluster=http://{LOOPBACK}:1", f"--data-dir={target}"),
         "--revision-step=0",
     ]

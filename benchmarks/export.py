@@ -24,8 +24,8 @@ from rich.console import Console
 
 from benchmarks.backup import running
 from benchmarks.process import LOOPBACK, clean_environment
-from kvdb.transfer.formats.json_lines import END_FIELDS, header_fields, key_line
-from kvdb.transfer.key_source import SourceKey
+from kvdb.tools.transfer.formats.json_lines import END_FIELDS, header_fields, key_line
+from kvdb.tools.transfer.key_source import SourceKey
 from tests.support.host import free_ports
 
 MAX_COMMAND_BYTES: Final = 300_000_000
@@ -55,7 +55,7 @@ def take_digest(path: Path) -> bytes:
 
 def measure(directory: Path, port: int, line: str) -> int:
     """Run a line of `kvdbctl`, print what it took, and return its peak memory."""
-    command = [sys.executable, "-m", "kvdb.cli", *line.split()]
+    command = [sys.executable, "-m", "kvdb.tools.cli", *line.split()]
     command += [f"--endpoints={LOOPBACK}:{port}", "--timeout=600"]
     environment = {**clean_environment("KVDB_"), "TMPDIR": str(directory)}
     began = time.monotonic()

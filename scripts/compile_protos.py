@@ -1,10 +1,10 @@
 """
-Compiles kvdb/etcd/proto/*.proto::
+Compiles kvdb/api/etcd/proto/*.proto::
 
     python scripts/compile_protos.py
 
-Writes two files that are committed: `kvdb/etcd/etcd.binpb`, the descriptors from which
-the message classes are made, and `kvdb/etcd/messages.pyi`, their types.
+Writes two files that are committed: `kvdb/api/etcd/etcd.binpb`, the descriptors from
+which the message classes are made, and `kvdb/api/etcd/messages.pyi`, their types.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from google.protobuf.descriptor_pb2 import (
     FileDescriptorSet,
 )
 
-PACKAGE: Final = Path(__file__).parent.parent / "kvdb" / "etcd"
+PACKAGE: Final = Path(__file__).parent.parent / "kvdb" / "api/etcd"
 PROTOS: Final = PACKAGE / "proto"
 DESCRIPTORS: Final = PACKAGE / "etcd.binpb"
 STUB: Final = PACKAGE / "messages.pyi"
@@ -110,7 +110,7 @@ def _message(message: DescriptorProto) -> Iterator[str]:
 
 
 def stub_of(files: FileDescriptorSet) -> str:
-    """The types of `kvdb.etcd.messages`."""
+    """The types of `kvdb.api.etcd.messages`."""
     lines = [_HEAD]
     for file in files.file:
         for enum in file.enum_type:

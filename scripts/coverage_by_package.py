@@ -11,7 +11,7 @@ from pathlib import Path
 
 from coverage import Coverage
 
-UNCOUNTED = Path("kvdb/deploy/apply/agent.py")
+UNCOUNTED = Path("kvdb/tools/deploy/apply/agent.py")
 """Tests send it as text to a Python without packages, which cannot count its lines."""
 
 

@@ -17,9 +17,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from kvdb.backup.place import MemberNotes, Place
-from kvdb.backup.storage.interface import MissingObject, StorageError
-from kvdb.node.backup.place_destination import PlaceDestination
+from kvdb.core.backup.place import MemberNotes, Place
+from kvdb.core.backup.storage.interface import MissingObject, StorageError
+from kvdb.core.node.backup.place_destination import PlaceDestination
 
 URL: Final = "simulated://backup"
 

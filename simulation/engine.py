@@ -13,8 +13,8 @@ from typing import Final
 
 from attrs import define, field
 
-from kvdb.store.engine.base import Pair
-from kvdb.store.engine.memory import (
+from kvdb.core.store.engine.base import Pair
+from kvdb.core.store.engine.memory import (
     MemoryEngine,
     MemoryEngines,
     MemoryView,

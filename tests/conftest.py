@@ -102,7 +102,10 @@ SLOW_IN_PROCESS: Final = (
 COUNTED_WITH_CHILDREN: Final = ("cli", "deploy", "test_pytest_plugin.py")
 """Tests whose child processes count lines too, because some code runs only there."""
 
-WITHOUT_SYNCS: Final = ("backup", "cli", "deploy", "offline", "server", "upstream")
+WITHOUT_SYNCS: Final = (
+    *("core/backup", "server", "upstream"),
+    *("tools/cli", "tools/deploy", "tools/offline"),
+)
 """Packages whose tests write many real files, and simulate no loss of power on them."""
 
 LONGEST: Final = (
@@ -192,7 +195,7 @@ def count_lines_of_children(request: pytest.FixtureRequest) -> None:
 @pytest.fixture
 def cheap_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hash new passwords at a sixteenth of the cost."""
-    monkeypatch.setattr("kvdb.access.secrets.LOG_N", 10)
+    monkeypatch.setattr("kvdb.core.access.secrets.LOG_N", 10)
 
 
 @pytest.fixture(autouse=True)

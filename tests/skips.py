@@ -52,7 +52,7 @@ ALLOWED: Final = (
         why="Debian has no goreman, and README's tour also runs the Procfile",
     ),
     AllowedSkip(
-        "tests/raft/test_conformance.py::LibraryCases::",
+        "tests/core/raft/test_conformance.py::LibraryCases::",
         "RAFT_CASES names no directory",
         why="etcd's test cases are neither in this repository nor in a package",
     ),

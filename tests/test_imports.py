@@ -31,9 +31,9 @@ def test_no_file_imports_a_test_file():
 @pytest.mark.parametrize(
     "source",
     [
-        "from tests.cli.test_commands import Shell",
-        "from tests.cli import (\n    helpers,\n    test_commands,\n)",
-        "def late():\n    import tests.cli.test_commands",
+        "from tests.tools.cli.test_commands import Shell",
+        "from tests.tools.cli import (\n    helpers,\n    test_commands,\n)",
+        "def late():\n    import tests.tools.cli.test_commands",
         "from .test_commands import Shell",
     ],
 )

@@ -8,7 +8,7 @@ from tests.support import ROOT
 
 def test_no_map_omits_a_module():
     missing = []
-    for init in (ROOT / "kvdb").rglob("__init__.py"):
+    for init in (*ROOT.glob("kvdb/**/__init__.py"), ROOT / "simulation/__init__.py"):
         text = ast.get_docstring(ast.parse(init.read_text())) or ""
         if "::" in text:
             modules = [path.stem for path in init.parent.glob("[!_]*.py")]
@@ -25,6 +25,6 @@ def test_only_the_node_and_its_assembly_know_the_pump():
     knowing = {
         path.relative_to(ROOT / "kvdb").as_posix()
         for path in (ROOT / "kvdb").rglob("*.py")
-        if re.search(r"(?<!kvdb\.node)\.pump\b|\.pump import", path.read_text())
+        if re.search(r"(?<!kvdb\.core\.node)\.pump\b|\.pump import", path.read_text())
     }
-    assert knowing == {"node/node.py", "node/parts.py"}
+    assert knowing == {"core/node/node.py", "core/node/parts.py"}

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.dashboard.browser import PHONE, chromium, open_page
+from tests.api.dashboard.browser import PHONE, chromium, open_page
 from tests.support import ROOT
 
 pytestmark = pytest.mark.slow

@@ -19,9 +19,9 @@ from benchmarks.dialect import Request, ask
 from benchmarks.process import Failed, clean_environment, run_to_end
 from benchmarks.systems.base import Member
 from benchmarks.systems.kvdb import Kvdb
-from kvdb.offline.directory import real_disk, write_log
-from kvdb.store import commands
-from kvdb.store.store import Store
+from kvdb.core.store import commands
+from kvdb.core.store.store import Store
+from kvdb.tools.offline.directory import real_disk, write_log
 from tests.support.host import children_cpu_seconds
 
 MEMORY_MIB: Final = 512
@@ -103,7 +103,7 @@ class LargeCluster(Kvdb):
             "KVDB_TIMEOUT": f"{STEP_SECONDS:g}",  # a deletion outlasts the default
             "KVDB_CONFIG_DIR": str(self.directory),
         }
-        command = [sys.executable, "-m", "kvdb.cli", *arguments, "--json"]
+        command = [sys.executable, "-m", "kvdb.tools.cli", *arguments, "--json"]
         done = run_to_end(
             command, STEP_SECONDS, directory=self.directory, environment=environment
         )

@@ -17,10 +17,10 @@ from attrs import frozen
 from benchmarks.process import Failed
 from benchmarks.systems.base import Tell
 from kvdb.common.key_range import with_prefix
-from kvdb.offline.directory import read_engine, real_disk
-from kvdb.offline.restore import write_pairs
-from kvdb.store.codecs.record_codec import RECORD
-from kvdb.store.engine.base import Pair
+from kvdb.core.store.codecs.record_codec import RECORD
+from kvdb.core.store.engine.base import Pair
+from kvdb.tools.offline.directory import read_engine, real_disk
+from kvdb.tools.offline.restore import write_pairs
 
 PREFIX: Final = "/app/data/"
 FIRST_FIFTH: Final = f"{PREFIX}0/"

@@ -19,7 +19,7 @@ from benchmarks.large.data import RANGE_OF_ALL, Data
 from benchmarks.process import PATIENCE_SECONDS, Failed, Usage
 from benchmarks.systems.base import HttpCluster, Tell
 from benchmarks.systems.etcd import QUOTA_BYTES
-from kvdb.etcd.messages import TxnRequest
+from kvdb.api.etcd.messages import TxnRequest
 from tests.support.host import until
 
 LOAD_SECONDS: Final = 1200

@@ -21,8 +21,8 @@ from benchmarks.large.cluster import STEP_SECONDS, LargeCluster, option
 from benchmarks.large.data import FIRST_FIFTH, PREFIX, RANGE_OF_ALL, Data
 from benchmarks.process import Failed
 from benchmarks.systems.base import Member
-from kvdb.node.settings import NodeSettings
-from kvdb.node.storage.garbage import GARBAGE_CHECK_SECONDS
+from kvdb.core.node.settings import NodeSettings
+from kvdb.core.node.storage.garbage import GARBAGE_CHECK_SECONDS
 from tests.support.host import until
 
 PAGE_KEYS: Final = 500

@@ -20,7 +20,7 @@ import grpc
 from benchmarks.accounts import PASSWORD, USER
 from benchmarks.latency import Histogram, Latency
 from benchmarks.process import Failed
-from kvdb.etcd import messages
+from kvdb.api.etcd import messages
 
 TIMEOUT_SECONDS: Final = 15.0
 """The client's time limit, which is longer than the stores' own limits."""

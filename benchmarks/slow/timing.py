@@ -16,7 +16,7 @@ import grpc
 
 from benchmarks.latency import Histogram, Latency
 from benchmarks.slow.client import SMALL_PREFIX, TIMEOUT_SECONDS, Call, Client
-from kvdb.etcd import messages
+from kvdb.api.etcd import messages
 
 PUT: Final = "put"
 GET: Final = "get"

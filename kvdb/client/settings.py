@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from kvdb.client.arguments import Bytes, explains_arguments
 from kvdb.client.client import ATTEMPT_TIMEOUT, Client, ProcessLocal
-from kvdb.client.clock import now
 from kvdb.client.network.calls import Wiring
 from kvdb.client.network.sockets import SocketTransport
+from kvdb.common.clock import now
 from kvdb.common.late_imports import late_imports
 
 if TYPE_CHECKING:

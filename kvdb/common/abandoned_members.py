@@ -5,7 +5,7 @@ The administrator's directory has the list, and each survivor has a copy beside 
 A line holds the fields of one `AbandonedMember`, separated by spaces.
 
 Rule: the list is in no store, snapshot or backup, because whoever has it can stop the
-members in it (`kvdb.node.members.abandoned_members`).
+members in it (`kvdb.core.node.members.abandoned_members`).
 """
 
 from __future__ import annotations

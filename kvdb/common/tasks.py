@@ -15,7 +15,7 @@ Code outside a task calls `start` to get a Deferred.  `Deferred.fromCoroutine` a
 Rules:
 
 * A cancelled task fails at every later wait.  So a clean-up must not wait: if it has
-  to write, it starts a task of its own, as `kvdb.etcd.services.queue` does.
+  to write, it starts a task of its own, as `kvdb.api.etcd.services.queue` does.
 * A Deferred is never awaited directly.  One that has fired would not pass through the
   task, which could then not fail there.  A task warns of such an `await` whenever the
   Deferred has not fired, and the tests turn that warning into an error.

@@ -4,7 +4,7 @@ Notices requests that pile up in a socket, where a member cannot time or shed th
 A request that has waited there looks new when it is read, although its client may have
 left.  Reading a write costs a fraction of applying it.  So a member whose input piles
 up applies fewer writes until it has caught up, which moves the wait to the queue of
-proposals (`kvdb.node.writes.proposals`).
+proposals (`kvdb.core.node.writes.proposals`).
 """
 
 from __future__ import annotations

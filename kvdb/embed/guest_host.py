@@ -13,7 +13,7 @@ from typing import Any
 from twisted.logger import Logger, LogLevel
 from zope.interface import directlyProvides, providedBy
 
-from kvdb.client.network.hosts.resolver import Resolver
+from kvdb.common.resolver import Resolver
 from kvdb.server.host import Machine
 from kvdb.server.memory.budget import UNLIMITED, MemoryBudget
 

@@ -16,19 +16,19 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from kvdb.core.peer.addresses import url_of
+from kvdb.core.store.membership.peer_urls import read_url
 from kvdb.embed.guest_host import GuestHost
 from kvdb.embed.options import EmbeddedOptions, with_keywords
 from kvdb.embed.ports import reserve_port
 from kvdb.embed.reports import Exit, Listening, StartError
 from kvdb.embed.trust import client_settings
-from kvdb.peer.addresses import url_of
 from kvdb.server.config.listen_urls import advertised_url
 from kvdb.server.config.settings import Settings
 from kvdb.server.logs.events import Log
 from kvdb.server.logs.queue import LogQueue
 from kvdb.server.preflight import StartupError, check, connection_capacity
 from kvdb.server.service import Kvdb
-from kvdb.store.membership.peer_urls import read_url
 
 if TYPE_CHECKING:
     from kvdb.client import Client

@@ -21,7 +21,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from kvdb.threads import start_thread
+from kvdb.core.threads import start_thread
 
 POLL_MILLISECONDS: Final = 100
 """How often a member checks that its application's process still exists."""

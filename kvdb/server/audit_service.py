@@ -20,13 +20,13 @@ from typing import Final
 
 from twisted.application.service import Service
 
-from kvdb.activity.action import Action, Operation, Result
-from kvdb.activity.audit import AuditLog, lost_lines_record
+from kvdb.api.activity.action import Action, Operation, Result
+from kvdb.api.activity.audit import AuditLog, lost_lines_record
+from kvdb.core.store.commands import Member
 from kvdb.server.host import Host
 from kvdb.server.logs.destinations import Stream
 from kvdb.server.logs.queue import LogQueue
 from kvdb.server.preflight import StartupError
-from kvdb.store.commands import Member
 
 MAX_QUEUED_AUDIT_BYTES: Final = 16 << 20
 """The total size of the audit log's lines that may wait to be written."""

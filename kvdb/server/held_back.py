@@ -2,7 +2,8 @@
 Lets a founder that has held back use its data directory for another cluster.
 
 A founder records its cluster before it meets any peer, and options cannot change that
-later.  If it then holds back (`kvdb.node.members.other_clusters`), it leaves a note::
+later.  If it then holds back (`kvdb.core.node.members.other_clusters`), it leaves a
+note::
 
     <data directory>/log/HELD_BACK    the ids of its instance and its cluster
 
@@ -18,12 +19,12 @@ from contextlib import closing
 from attrs import frozen
 from twisted.logger import Logger
 
-from kvdb.raft.messages import HardState
-from kvdb.store.engine.base import Engines
-from kvdb.store.engine.batch import WriteBatch
-from kvdb.store.store_state import BOOTSTRAP_INDEX
-from kvdb.wal.filesystem import DiskFull, FileSystem, SyncFailed, replace_file
-from kvdb.wal.log import WalIdentity, WriteAheadLog
+from kvdb.core.raft.messages import HardState
+from kvdb.core.store.engine.base import Engines
+from kvdb.core.store.engine.batch import WriteBatch
+from kvdb.core.store.store_state import BOOTSTRAP_INDEX
+from kvdb.core.wal.filesystem import DiskFull, FileSystem, SyncFailed, replace_file
+from kvdb.core.wal.log import WalIdentity, WriteAheadLog
 
 log = Logger(namespace="kvdb.server")
 

@@ -14,10 +14,10 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort, IProtocolFactory
 from twisted.logger import Logger
 
-from kvdb.peer.addresses import parse_peer_url, tcp_dial
-from kvdb.peer.handshake import MemberIdentity
-from kvdb.peer.joining import IdFinder
-from kvdb.raft.messages import NO_NODE
+from kvdb.core.peer.addresses import parse_peer_url, tcp_dial
+from kvdb.core.peer.handshake import MemberIdentity
+from kvdb.core.peer.joining import IdFinder
+from kvdb.core.raft.messages import NO_NODE
 from kvdb.server.config.settings import Settings
 from kvdb.server.host import Host
 from kvdb.server.preflight import StartupError, cannot_listen

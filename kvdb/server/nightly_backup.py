@@ -15,9 +15,9 @@ from typing import Final
 
 from twisted.internet.task import LoopingCall
 
-from kvdb.backup.file_directory import BACKUP_NAME
+from kvdb.core.backup.file_directory import BACKUP_NAME
+from kvdb.core.wal.sync_thread import OneThread
 from kvdb.server.host import Host
-from kvdb.wal.sync_thread import OneThread
 
 MAX_AGE_HOURS: Final = 27
 """

@@ -28,9 +28,9 @@ from twisted.internet.interfaces import ILoggingContext, IProtocolFactory, IReac
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from kvdb.http.site import SPARE_CONNECTIONS
-from kvdb.store.engine.rocks import OPEN_FILES
-from kvdb.telemetry.rate_limited_log import RateLimitedLog
+from kvdb.api.http.site import SPARE_CONNECTIONS
+from kvdb.core.store.engine.rocks import OPEN_FILES
+from kvdb.core.telemetry.rate_limited_log import RateLimitedLog
 
 log = Logger(namespace="kvdb.server")
 

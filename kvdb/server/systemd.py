@@ -21,7 +21,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
-from kvdb.database import NodeStatus
+from kvdb.core.database import NodeStatus
 
 READY: Final = "READY=1"
 STOPPING: Final = "STOPPING=1"

@@ -18,8 +18,8 @@ from twisted.internet import tcp, unix
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IProtocolFactory
 
-from kvdb.http.accepting import BoundedAccepts
-from kvdb.http.port import BACKLOG, ImmediateWriteServer
+from kvdb.api.http.accepting import BoundedAccepts
+from kvdb.api.http.port import BACKLOG, ImmediateWriteServer
 
 SOCKET_MODE: Final = 0o660
 """The file mode of a Unix socket: only the member's user and group may connect."""

@@ -81,6 +81,6 @@ def isolate() -> None:
 
 if __name__ == "__main__":
     isolate()
-    from kvdb.cli.entry import main
+    from kvdb.tools.cli.entry import main
 
     main()

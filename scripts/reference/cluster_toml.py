@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from kvdb.deploy.record import KINDS, Machine, Record, toml_value
+from kvdb.tools.deploy.record import KINDS, Machine, Record, toml_value
 from scripts.reference.docstrings import parse
 
 

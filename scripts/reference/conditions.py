@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvdb.health import EFFECTS, Ability, Condition
+from kvdb.core.health import EFFECTS, Ability, Condition
 
 _COLUMNS: Final = {
     "leads": Ability.LEAD,
@@ -18,7 +18,8 @@ _COLUMNS: Final = {
 _NEED_TO_APPLY: Final = {Ability.WRITE, Ability.READ, Ability.WATCH}
 
 # `EFFECTS` has only what a member refuses because of a condition.  The next three
-# tables have what follows from its cause; tests/node/health/test_health.py checks them.
+# tables have what follows from its cause; tests/core/node/health/test_health.py checks
+# them.
 _WAITS: Final = {
     Condition.REPLAYING: _NEED_TO_APPLY,
     Condition.CATCHING_UP: _NEED_TO_APPLY,

@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any, Final
 
+from kvdb.api.rest.endpoints import ENDPOINTS, Endpoint
+from kvdb.api.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS
+from kvdb.api.rest.openapi.schemas import SCHEMAS
+from kvdb.api.rest.openapi.vocabulary import JSON_MEDIA_TYPE, Json, Operation
 from kvdb.common.names.errors import ErrorName
-from kvdb.rest.endpoints import ENDPOINTS, Endpoint
-from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS
-from kvdb.rest.openapi.schemas import SCHEMAS
-from kvdb.rest.openapi.vocabulary import JSON_MEDIA_TYPE, Json, Operation
 
 _WIDTH: Final = 100
 

@@ -12,11 +12,11 @@ from typing import Final
 
 import click
 
-from kvdb.cli.commands import SECTIONS, tree
-from kvdb.cli.runtime import console
-from kvdb.cli.runtime.command_client import COMMAND_SECONDS
-from kvdb.cli.runtime.options import ALIASES, FileName
 from kvdb.client.profile import DEFAULT_ENDPOINTS
+from kvdb.tools.cli.commands import SECTIONS, tree
+from kvdb.tools.cli.runtime import console
+from kvdb.tools.cli.runtime.command_client import COMMAND_SECONDS
+from kvdb.tools.cli.runtime.options import ALIASES, FileName
 
 _WIDTH: Final = 100
 

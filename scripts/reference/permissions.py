@@ -3,7 +3,7 @@ The table of permissions in docs/reference/security.md.
 
 An HTTP request's permission comes from the table of endpoints.  The services of etcd's
 API check permissions in their handlers, so their methods are listed here, and
-tests/etcd/test_rights.py checks the list by calling every served method.
+tests/api/etcd/test_rights.py checks the list by calling every served method.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import Final
 
 from attrs import field, frozen
 
-from kvdb.access.rights import Right
-from kvdb.rest.endpoints import ENDPOINTS, Endpoint
+from kvdb.api.rest.endpoints import ENDPOINTS, Endpoint
+from kvdb.core.access.rights import Right
 
 
 def _names(text: str) -> tuple[str, ...]:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvdb.node.members.rulings import CASES
-from kvdb.peer.rejoining import Ruling
+from kvdb.core.node.members.rulings import CASES
+from kvdb.core.peer.rejoining import Ruling
 
 _OUTCOMES: Final = {
     Ruling.UNKNOWN: "This member cannot tell.",

@@ -12,10 +12,10 @@ from __future__ import annotations
 from attrs import define, field
 
 from kvdb.common.key_range import ALL_KEYS
-from kvdb.store.commands import REVISION_STEP
-from kvdb.store.restored_revisions import EPOCH_MS
-from kvdb.store.store import Store
-from kvdb.store.store_state import BOOTSTRAP_INDEX
+from kvdb.core.store.commands import REVISION_STEP
+from kvdb.core.store.restored_revisions import EPOCH_MS
+from kvdb.core.store.store import Store
+from kvdb.core.store.store_state import BOOTSTRAP_INDEX
 from simulation.checks.linearizability import Violation
 from simulation.checks.restores import MAX_KEYS
 from simulation.machine import Machine

@@ -19,10 +19,10 @@ from typing import Final
 
 from attrs import define, field
 
-from kvdb.node.node import Node
-from kvdb.raft.messages import NO_LIMIT
-from kvdb.store.log_checksum import LogChecksum
-from kvdb.store.store_state import BOOTSTRAP_INDEX
+from kvdb.core.node.node import Node
+from kvdb.core.raft.messages import NO_LIMIT
+from kvdb.core.store.log_checksum import LogChecksum
+from kvdb.core.store.store_state import BOOTSTRAP_INDEX
 from simulation.checks.linearizability import Violation
 from simulation.cluster import Cluster
 from simulation.machine import Machine

@@ -8,10 +8,10 @@ from __future__ import annotations
 import hashlib
 from typing import Final
 
-from kvdb.access.secrets import SALT_BYTES, SCRYPT_BYTES, Hashed
 from kvdb.common.key_range import KeyRange
-from kvdb.node.node import Node
-from kvdb.store.access.account_change import (
+from kvdb.core.access.secrets import SALT_BYTES, SCRYPT_BYTES, Hashed
+from kvdb.core.node.node import Node
+from kvdb.core.store.access.account_change import (
     AccountChange,
     ChangeAccounts,
     KeyGrant,

@@ -1,9 +1,9 @@
 """
 A small gRPC client for simulated machines: one call at a time on a connection.
 
-It uses the client's side of ngh2, the engine of the server (`kvdb.http2.engine`), as
-this package may depend on nothing that only tests have.  The server is compared with
-another implementation in `tests/http2`.
+It uses the client's side of ngh2, the engine of the server (`kvdb.api.http2.engine`),
+as this package may depend on nothing that only tests have.  The server is compared with
+another implementation in `tests/api/http2`.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from ngh2 import (
 from twisted.internet.protocol import Protocol
 from twisted.python.failure import Failure
 
-from kvdb.etcd.errors import Code
-from kvdb.etcd.messages import METHODS
-from kvdb.etcd.transports.framing import MessageReader, frame
+from kvdb.api.etcd.errors import Code
+from kvdb.api.etcd.messages import METHODS
+from kvdb.api.etcd.transports.framing import MessageReader, frame
 
 _HEADERS: Final = [
     (b":method", b"POST"),

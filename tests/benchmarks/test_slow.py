@@ -23,7 +23,7 @@ from benchmarks.slow.cells import Outcome
 from benchmarks.slow.client import LARGE_PUT_STEPS, Call, calls_at, error_of
 from benchmarks.slow.links import Link, Relay
 from benchmarks.slow.timing import LABELS
-from kvdb.etcd.messages import LeaseKeepAliveResponse
+from kvdb.api.etcd.messages import LeaseKeepAliveResponse
 from tests.benchmarks.command import benchmarks
 from tests.support.host import until
 

@@ -14,7 +14,7 @@ lease takes the place of each that ends.  The exit status is 1 if a check fails:
 * after the last fault all leases end.
 
 How late they ended is reported: after their time, and after the bound that
-`kvdb.node.leases.lease_expiry` states.
+`kvdb.core.node.leases.lease_expiry` states.
 
 On a busy machine, those delays reflect the machine's load more than kvdb.
 """
@@ -37,8 +37,8 @@ from typing import Any, Final
 import grpc
 from attrs import define, field, frozen
 
-from kvdb.etcd import errors
-from kvdb.etcd.messages import (
+from kvdb.api.etcd import errors
+from kvdb.api.etcd.messages import (
     Event,
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
@@ -46,7 +46,7 @@ from kvdb.etcd.messages import (
     LeaseLeasesRequest,
     PutRequest,
 )
-from kvdb.node.leases.lease_expiry import GRACE_SECONDS
+from kvdb.core.node.leases.lease_expiry import GRACE_SECONDS
 from tests.chaos.cluster import TICK, Cluster, Node
 from tests.chaos.etcd_caller import CHANNEL_OPTIONS, result_of
 from tests.chaos.leaders import Leadership, LeaderWatch
@@ -137,8 +137,9 @@ class End:
 
 def due(lease: HeldLease, leaderships: Sequence[Leadership]) -> float:
     """
-    When a lease should have ended, by the rules of `kvdb.node.leases.lease_expiry`: a
-    leader counts from the last renewal, or from its own start if that was later.
+    When a lease should have ended, by the rules of
+    `kvdb.core.node.leases.lease_expiry`: a leader counts from the last renewal, or from
+    its own start if that was later.
     """
     for one in leaderships:
         counted = max(lease.answered, one.up_since)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvdb.node.leases.lease_expiry import GRACE_SECONDS
+from kvdb.core.node.leases.lease_expiry import GRACE_SECONDS
 from tests.chaos.cluster import TICK, Cluster
 from tests.chaos.leaders import Leadership
 from tests.chaos.leases import End, HeldLease, LeaseRun, due

@@ -1,8 +1,8 @@
 """Makes the members of a `FakeCluster` refuse the transactions of locks and recipes."""
 
-from kvdb.http.responses import Problem
-from kvdb.rest.handlers import transactions
-from kvdb.rest.handlers.transaction_json import ListKeys, parse_transaction
+from kvdb.api.http.responses import Problem
+from kvdb.api.rest.handlers import transactions
+from kvdb.api.rest.handlers.transaction_json import ListKeys, parse_transaction
 
 
 def refuse_compound(monkeypatch, status=403):

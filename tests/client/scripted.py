@@ -8,8 +8,8 @@ from typing import Any
 
 from twisted.internet.protocol import Factory, Protocol
 
+from kvdb.api.http.responses import Problem
 from kvdb.client.testing import FakeCluster
-from kvdb.http.responses import Problem
 
 Answer = bytes | None | Callable[[Any], None]
 """Bytes to send; None to send nothing; or a function that gets the transport."""

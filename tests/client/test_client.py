@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
-from kvdb.backup.file_format import BackupReader
 from kvdb.client import (
     BadRequest,
     Client,
@@ -28,8 +27,9 @@ from kvdb.client import (
 from kvdb.client.errors import RETRY_STATUSES
 from kvdb.client.network.calls import MAX_REQUESTS
 from kvdb.client.testing import FakeCluster, NeverFinished
-from kvdb.database import OutcomeUnknown as UnknownInside
-from kvdb.database import Unavailable as UnavailableInside
+from kvdb.core.backup.file_format import BackupReader
+from kvdb.core.database import OutcomeUnknown as UnknownInside
+from kvdb.core.database import Unavailable as UnavailableInside
 from tests.client.scripted import answer, backup, cut, put_script, stream, then_cut
 
 PROBLEM = b'{"detail": "why", "hint": "what to do"}'

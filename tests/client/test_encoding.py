@@ -5,13 +5,13 @@ from itertools import product
 
 import pytest
 
+from kvdb.api.rest.parsing import key_of, target_path
 from kvdb.client.errors import NotFound
 from kvdb.client.network.addresses import key_path
 from kvdb.client.network.events import MAX_EVENT_BYTES
 from kvdb.client.testing import FakeCluster
 from kvdb.client.txn import Get, Put
 from kvdb.common.api_limits import MAX_VALUE_BYTES
-from kvdb.rest.parsing import key_of, target_path
 
 
 def test_cleaning_a_path_does_not_change_its_key() -> None:

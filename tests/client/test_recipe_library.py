@@ -22,7 +22,7 @@ from kvdb.client.recipes.semaphore import Semaphore
 from kvdb.client.settings import next_items
 from kvdb.client.sync.testing import FakeCluster as BlockingCluster
 from kvdb.client.testing import FakeCluster
-from kvdb.store import commands
+from kvdb.core.store import commands
 
 spawn = Deferred.fromCoroutine
 

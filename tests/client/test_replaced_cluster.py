@@ -4,10 +4,10 @@ from collections import Counter
 
 import pytest
 
+from kvdb.api.rest.context import Context
 from kvdb.client import BadRequest, Compacted
 from kvdb.client.recipes.mapping import RELIST_SECONDS
 from kvdb.client.testing import FakeCluster
-from kvdb.rest.context import Context
 
 
 @pytest.fixture(params=[True, False], ids=["direct", "header dropped by a proxy"])

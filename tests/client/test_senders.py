@@ -7,7 +7,7 @@ import pytest
 from kvdb.client import NotFound, OutcomeUnknown, Unavailable, UnexpectedResponse
 from kvdb.client.errors import revision_of_etag
 from kvdb.client.testing import FakeCluster
-from kvdb.database import UnknownMember
+from kvdb.core.database import UnknownMember
 from tests.client.scripted import answer, cut, problem, put_script
 
 ENVOY = b"upstream connect error or disconnect/reset before headers. "

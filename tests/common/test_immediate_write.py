@@ -1,4 +1,6 @@
-"""Writes to transports that are not plain TCP; `tests/http/test_port.py` has those."""
+"""
+Writes to transports that are not plain TCP; `tests/api/http/test_port.py` has those.
+"""
 
 from __future__ import annotations
 

@@ -15,29 +15,29 @@ from twisted.internet.protocol import connectionDone
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
+from kvdb.api.etcd.calls import Caller, call_unary
+from kvdb.api.etcd.messages import RangeRequest, RequestOp, TxnRequest
+from kvdb.api.etcd.services.kv import KV
+from kvdb.api.etcd.transactions.txn import Txn
+from kvdb.api.http2.engine import Engine
+from kvdb.api.rest.context import RestSettings
+from kvdb.api.rest.dispatch import Dispatcher
+from kvdb.api.rest.server import make_site
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.common.lanes import LANE_SECONDS, Lane, time_limit
 from kvdb.common.tasks import start
-from kvdb.database import Selection
-from kvdb.etcd.calls import Caller, call_unary
-from kvdb.etcd.messages import RangeRequest, RequestOp, TxnRequest
-from kvdb.etcd.services.kv import KV
-from kvdb.etcd.transactions.txn import Txn
-from kvdb.http2.engine import Engine
-from kvdb.node.leases.lease_expiry import MAX_ENDING_KEYS, LeaseExpiry
-from kvdb.node.unreplicated import apply_now
-from kvdb.rest.context import RestSettings
-from kvdb.rest.dispatch import Dispatcher
-from kvdb.rest.server import make_site
-from kvdb.store.commands import Compact, EndLease, GrantLease, Put
-from kvdb.store.engine.memory import MemoryEngine
-from kvdb.store.ranges.range_part import parts_of
-from kvdb.store.store import Store
-from kvdb.store.transaction import PutKey, Transaction
+from kvdb.core.database import Selection
+from kvdb.core.node.leases.lease_expiry import MAX_ENDING_KEYS, LeaseExpiry
+from kvdb.core.node.unreplicated import apply_now
+from kvdb.core.store.commands import Compact, EndLease, GrantLease, Put
+from kvdb.core.store.engine.memory import MemoryEngine
+from kvdb.core.store.ranges.range_part import parts_of
+from kvdb.core.store.store import Store
+from kvdb.core.store.transaction import PutKey, Transaction
+from tests.api.etcd.calling import backend_of
+from tests.api.http2.memory import Client
 from tests.common.herds import COST, HERD, MOST, assert_spread, slow_down, turn
-from tests.etcd.calling import backend_of
-from tests.http2.memory import Client
-from tests.node.cluster import Cluster
+from tests.core.node.cluster import Cluster
 from tests.support.local_database import LocalDatabase
 
 END = b" HTTP/1.1\r\nHost: n\r\n\r\n"

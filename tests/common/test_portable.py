@@ -136,7 +136,7 @@ from kvdb.testing import Cluster
 with kvdb.embed.start("data/") as member:
     assert os.path.exists(f"hidden-{member.pid}")
     member.client().put("/a", "embedded")
-    main = "import sys; from kvdb.cli.entry import main; sys.exit(main())"
+    main = "import sys; from kvdb.tools.cli.entry import main; sys.exit(main())"
     kvdbctl = [sys.executable, "-c", main, "--endpoints", member.url]
     subprocess.run([*kvdbctl, "snapshot", "save", "backup"], check=True)
     subprocess.run([*kvdbctl, "lock", "/lock", "--", "true"], check=True)

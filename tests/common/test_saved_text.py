@@ -8,13 +8,13 @@ import pytest
 from click.testing import CliRunner
 from twisted.python.usage import UsageError
 
-from kvdb.access.rules import parse_access
-from kvdb.cli.access import user
-from kvdb.cli.runtime.options import FILE_NAME, read_secret
 from kvdb.client.tls import TLS
+from kvdb.core.access.rules import parse_access
+from kvdb.core.tls.files import load
+from kvdb.core.tls.reload import RealFiles
 from kvdb.server.config.options import Options
-from kvdb.tls.files import load
-from kvdb.tls.reload import RealFiles
+from kvdb.tools.cli.access import user
+from kvdb.tools.cli.runtime.options import FILE_NAME, read_secret
 from tests.common.text_forms import every_form
 from tests.support.certificates import Authority
 

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
+from kvdb.api.http.site import MAX_CONNECTIONS
 from kvdb.common.shared_pool import SharedPool
-from kvdb.http.site import MAX_CONNECTIONS
-from kvdb.node.watches import MAX_WATCHES
+from kvdb.core.node.watches import MAX_WATCHES
 
 
 def leak(pool, holder, address):

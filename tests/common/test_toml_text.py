@@ -7,8 +7,8 @@ import pytest
 
 import kvdb
 from kvdb.common.toml_text import MAX_TOML_DEPTH, parse_toml
-from kvdb.deploy.errors import DeployError
-from kvdb.deploy.record import read_toml
+from kvdb.tools.deploy.errors import DeployError
+from kvdb.tools.deploy.record import read_toml
 
 FORMS = {
     "arrays": lambda n: "a = " + "[" * (n - 1) + "]" * (n - 1),

@@ -9,24 +9,27 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
+from kvdb.api.queries.deletion import delete_range
 from kvdb.common.key_range import ALL_KEYS, KeyRange
 from kvdb.common.lanes import Turns
-from kvdb.database import NoSpaceForHistory
-from kvdb.node import reads
-from kvdb.node.writes import proposals
-from kvdb.node.writes.forwarded_proposals import MAX_FORWARDED_BYTES, ForwardedProposals
-from kvdb.node.writes.write_queues import MAX_BATCH_BYTES
-from kvdb.queries.deletion import delete_range
-from kvdb.raft.messages import Entry, EntryType
-from kvdb.store import rolling_hash
-from kvdb.store.codecs.command_codec import encode_command, join_commands
-from kvdb.store.commands import GrantLease, OutcomeStatus, Put, Reason
-from kvdb.store.engine.memory import MemoryEngines
-from kvdb.store.errors import Unavailable
-from kvdb.store.leases import MAX_LEASES, RESERVED_LEASES
-from kvdb.store.store import Store
-from kvdb.store.store_reads import MAX_OPEN_RANGES
-from kvdb.store.transaction import (
+from kvdb.core.database import NoSpaceForHistory
+from kvdb.core.node import reads
+from kvdb.core.node.writes import proposals
+from kvdb.core.node.writes.forwarded_proposals import (
+    MAX_FORWARDED_BYTES,
+    ForwardedProposals,
+)
+from kvdb.core.node.writes.write_queues import MAX_BATCH_BYTES
+from kvdb.core.raft.messages import Entry, EntryType
+from kvdb.core.store import rolling_hash
+from kvdb.core.store.codecs.command_codec import encode_command, join_commands
+from kvdb.core.store.commands import GrantLease, OutcomeStatus, Put, Reason
+from kvdb.core.store.engine.memory import MemoryEngines
+from kvdb.core.store.errors import Unavailable
+from kvdb.core.store.leases import MAX_LEASES, RESERVED_LEASES
+from kvdb.core.store.store import Store
+from kvdb.core.store.store_reads import MAX_OPEN_RANGES
+from kvdb.core.store.transaction import (
     MAX_CHANGED_KEYS,
     MAX_DELETED_BYTES,
     MAX_DELETED_KEYS,
@@ -34,9 +37,9 @@ from kvdb.store.transaction import (
     PutKey,
     Transaction,
 )
-from kvdb.wal.records import MAX_ENTRY_BYTES, encode_entry
-from tests.node.cluster import Cluster
-from tests.node.full_disk import fill_disk
+from kvdb.core.wal.records import MAX_ENTRY_BYTES, encode_entry
+from tests.core.node.cluster import Cluster
+from tests.core.node.full_disk import fill_disk
 from tests.support.entries import bootstrap, do
 
 pytestmark = pytest.mark.slow

@@ -204,4 +204,4 @@ def test_every_listed_module_can_be_rewritten(tmp_path):
     )
     command = [sys.executable, "-c", code, tmp_path / "source"]
     subprocess.run(command, cwd=ROOT, timeout=PATIENCE, check=True)
-    assert "@define" not in (tmp_path / "source/kvdb/store/store.py").read_text()
+    assert "@define" not in (tmp_path / "source/kvdb/core/store/store.py").read_text()

@@ -11,17 +11,17 @@ from attrs import field, frozen
 from google.protobuf.json_format import MessageToDict
 from twisted.internet.task import Clock, deferLater
 
-from kvdb.access.guard import Guard
-from kvdb.access.rules import parse_access
+from kvdb.api.etcd.messages import METHODS
+from kvdb.api.rest.context import RestSettings
+from kvdb.api.rest.server import make_site
 from kvdb.common.key_range import KeyRange, with_prefix
-from kvdb.etcd.messages import METHODS
-from kvdb.node.unreplicated import apply_now
-from kvdb.rest.context import RestSettings
-from kvdb.rest.server import make_site
-from kvdb.store.access.account_change import KeyRight
-from kvdb.store.commands import Command, GrantLease, Put, Reason
+from kvdb.core.access.guard import Guard
+from kvdb.core.access.rules import parse_access
+from kvdb.core.node.unreplicated import apply_now
+from kvdb.core.store.access.account_change import KeyRight
+from kvdb.core.store.commands import Command, GrantLease, Put, Reason
+from tests.api.etcd.streams import call
 from tests.contract.paths import JSON_ADDRESSES, LEASE, Path
-from tests.etcd.streams import call
 from tests.support.access_files import Beside, cheap
 from tests.support.accounts import account_changes
 from tests.support.local_database import Conversation, LocalDatabase

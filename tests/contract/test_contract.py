@@ -22,22 +22,22 @@ import pytest
 from attrs import evolve
 from twisted.internet.task import deferLater
 
-from kvdb import database
+from kvdb.api.etcd.backend import shown_id
+from kvdb.api.etcd.errors import Code
+from kvdb.api.etcd.messages import METHODS
+from kvdb.api.rest.endpoints import ENDPOINTS
+from kvdb.api.rest.routes import endpoint_of
 from kvdb.common.key_range import with_prefix
 from kvdb.common.lanes import Lane, Turns
-from kvdb.etcd.backend import shown_id
-from kvdb.etcd.errors import Code
-from kvdb.etcd.messages import METHODS
-from kvdb.rest.endpoints import ENDPOINTS
-from kvdb.rest.routes import endpoint_of
-from kvdb.store.access.account_change import (
+from kvdb.core import database
+from kvdb.core.store.access.account_change import (
     AccountChange,
     ChangeAccounts,
     KeyGrant,
     KeyRight,
 )
-from kvdb.store.commands import Put
-from kvdb.store.store_reads import StoreReads
+from kvdb.core.store.commands import Put
+from kvdb.core.store.store_reads import StoreReads
 from tests.contract.member import CHANGES, Member
 from tests.contract.paths import (
     ETCD,
@@ -141,7 +141,7 @@ def test_every_endpoint_for_keys_and_leases_has_a_path():
         for row in ENDPOINTS
         if row.label not in WITHOUT_DATA
         # Changes of the membership share their addresses and their label with keys.
-        and row.handler.__module__ != "kvdb.rest.handlers.members"
+        and row.handler.__module__ != "kvdb.api.rest.handlers.members"
         and row not in covered
     ]
     assert missing == []

@@ -122,7 +122,9 @@ async def test_an_interrupted_first_start_is_completed_with_another_port(tmp_pat
     member = service(tmp_path)
     with (
         patch("kvdb.embed.guest_host.log"),
-        patch("kvdb.store.store.Store.open", side_effect=StartupError("interrupted")),
+        patch(
+            "kvdb.core.store.store.Store.open", side_effect=StartupError("interrupted")
+        ),
         pytest.raises(StartError, match="interrupted"),
     ):
         member.startService()

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import struct
 
-from kvdb.wal.records import HEAD, RecordType, decode_record, encode_record
-from kvdb.wal.segment import BATCH, find_batch, to_place
+from kvdb.core.wal.records import HEAD, RecordType, decode_record, encode_record
+from kvdb.core.wal.segment import BATCH, find_batch, to_place
 
 _FOOTER_BYTES = 53
 _TRAILER_BYTES = 5  # after each block of a table: its compression and its checksum

@@ -3,7 +3,7 @@ The cluster from `kvdbctl init` that the guides assume, on three loopback addres
 
 Each member runs from its directory.  Small scripts stand in for what needs real
 machines: `ssh`, `sudo`, `chown`, `systemctl`, and the part of `kvdbctl apply` that
-installs the directories, which tests/deploy/apply and tests/machines cover.
+installs the directories, which tests/tools/deploy/apply and tests/machines cover.
 """
 
 from __future__ import annotations

@@ -15,10 +15,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from kvdb.backup.file_format import BackupHeader, BackupReader
-from kvdb.store.codecs.record_codec import decode_record
-from kvdb.store.restored_revisions import EPOCH_MS
-from kvdb.store.snapshots.snapshot import SnapshotReader
+from kvdb.core.backup.file_format import BackupHeader, BackupReader
+from kvdb.core.store.codecs.record_codec import decode_record
+from kvdb.core.store.restored_revisions import EPOCH_MS
+from kvdb.core.store.snapshots.snapshot import SnapshotReader
 from tests.support.kvdbctl import KVDBCTL, kvdbctl
 from tests.support.processes import (
     PATIENCE,

@@ -5,7 +5,7 @@ import signal
 import grpc
 import pytest
 
-from kvdb.etcd.messages import RangeRequest, SnapshotRequest, WatchRequest
+from kvdb.api.etcd.messages import RangeRequest, SnapshotRequest, WatchRequest
 from tests.support.grpc_methods import method
 from tests.support.processes import PATIENCE, local_cluster
 

@@ -18,8 +18,8 @@ from pathlib import Path
 
 import pytest
 
-from kvdb.wal.log import SEGMENT_BYTES
-from kvdb.wal.records import RecordType
+from kvdb.core.wal.log import SEGMENT_BYTES
+from kvdb.core.wal.records import RecordType
 from tests.end_to_end.damages import (
     flip,
     flip_in_last_batch,

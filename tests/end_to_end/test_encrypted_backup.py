@@ -9,9 +9,9 @@ import time
 import pyrage
 import pytest
 
-from kvdb.backup.encryption import IDENTITY_VARIABLE
-from kvdb.backup.file_format import BACKUP_MAGIC
 from kvdb.common.recorded_times import exact_utc
+from kvdb.core.backup.encryption import IDENTITY_VARIABLE
+from kvdb.core.backup.file_format import BACKUP_MAGIC
 from tests.support.age_keys import new_key
 from tests.support.kvdbctl import KVDBCTL
 from tests.support.processes import LocalCluster, local_cluster, until

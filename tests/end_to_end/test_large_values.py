@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvdb.node.settings import NodeSettings
+from kvdb.core.node.settings import NodeSettings
 from tests.end_to_end.measures import peak_mib, reactor_cpu
 from tests.support.processes import PATIENCE, Process
 from tests.support.steady import steady_cluster

@@ -15,7 +15,7 @@ from zipfile import ZipFile
 import pytest
 
 import kvdb.embed
-from kvdb.cli.commands import SECTIONS
+from kvdb.tools.cli.commands import SECTIONS
 from scripts.one_file.build import DISTRIBUTIONS, build
 from tests.support import ROOT
 from tests.support.processes import PATIENCE

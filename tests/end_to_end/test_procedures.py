@@ -42,7 +42,8 @@ def test_a_cluster_from_init_and_its_changes(tmp_path: Path) -> None:
 
 
 def test_two_sites(tmp_path: Path) -> None:
-    # A recovery needs machines, so tests/deploy/apply/test_refounding.py covers it.
+    # A recovery needs machines, so tests/tools/deploy/apply/test_refounding.py covers
+    # it.
     with guide_cluster(tmp_path) as cluster:
         cluster.replaced["db4"] = "127.0.0.4"
 

@@ -23,18 +23,18 @@ import pytest
 from attrs import evolve
 
 from benchmarks.proxies import GUIDE, blocks
-from kvdb.client import TLS, OutcomeUnknown, Unavailable
-from kvdb.client.sync import Client
-from kvdb.etcd.messages import (
+from kvdb.api.etcd.messages import (
     LockRequest,
     PutRequest,
     WatchCreateRequest,
     WatchRequest,
 )
-from kvdb.http.checks import IDEMPOTENCY_KEY
-from kvdb.rest.endpoints import ENDPOINTS
+from kvdb.api.http.checks import IDEMPOTENCY_KEY
+from kvdb.api.rest.endpoints import ENDPOINTS
+from kvdb.client import TLS, OutcomeUnknown, Unavailable
+from kvdb.client.sync import Client
+from tests.api.dashboard.browser import chromium, open_page
 from tests.client.network.transports import connect, over_all_transports
-from tests.dashboard.browser import chromium, open_page
 from tests.end_to_end.guide_cluster import MACHINES, guide_cluster, toml_blocks
 from tests.end_to_end.proxies import (
     CURRENT,

@@ -13,10 +13,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from kvdb.access.initial import render
 from kvdb.client import TLS
 from kvdb.client.sync import Client
-from kvdb.node.members.replacements import MAX_REPLACEMENTS
+from kvdb.core.access.initial import render
+from kvdb.core.node.members.replacements import MAX_REPLACEMENTS
 from tests.support.certificates import Authority
 from tests.support.kvdbctl import kvdbctl
 from tests.support.processes import LocalCluster, local_cluster, until

@@ -82,8 +82,8 @@ def member(kvdb_member, monkeypatch):
 def kvdbctl_with(constant, value):
     """The command line of a `kvdbctl` in which one constant has another value."""
     module = constant.rpartition(".")[0]
-    code = f"import {module}, kvdb.cli.entry; {constant} = {value}"
-    return sys.executable, "-c", f"{code}; kvdb.cli.entry.main()"
+    code = f"import {module}, kvdb.tools.cli.entry; {constant} = {value}"
+    return sys.executable, "-c", f"{code}; kvdb.tools.cli.entry.main()"
 
 
 def finish(process):
@@ -244,7 +244,7 @@ def test_a_shutdown_has_no_deadline_and_needs_no_cluster(start, tmp_path):
     process = start(
         *("--endpoints", f"127.0.0.1:{free_ports(1)[0]}", "--register", "/s=1"),
         *("--", "sh", "-c", f"{script} & wait"),
-        program=kvdbctl_with("kvdb.cli.runtime.processes.STOP_SECONDS", 0),
+        program=kvdbctl_with("kvdb.tools.cli.runtime.processes.STOP_SECONDS", 0),
     )
     process.stdout.readline()
     until(lambda: "still trying" in (tmp_path / "notes").read_text(), "it is reported")
@@ -259,7 +259,9 @@ def test_a_check_that_hangs_leaves_no_process(member, start, tmp_path, number):
     process = start(
         *("--register", "/s=1", "--check", "sleep 600 & echo $! >>pids; wait"),
         *("--", "sleep", "600"),
-        program=kvdbctl_with("kvdb.cli.keys.run.health_check.CHECK_LIMIT_SECONDS", 1),
+        program=kvdbctl_with(
+            "kvdb.tools.cli.keys.run.health_check.CHECK_LIMIT_SECONDS", 1
+        ),
     )
     until(lambda: len(pids.read_text().split()) > 1, "a second check runs")
     assert ask("GET", f"{member}/s").status == 404
@@ -270,7 +272,7 @@ def test_a_check_that_hangs_leaves_no_process(member, start, tmp_path, number):
 
 def test_the_orphans_of_killed_checks_are_reaped(member, start, tmp_path):
     *python, code = kvdbctl_with(
-        "kvdb.cli.keys.run.health_check.CHECK_LIMIT_SECONDS", 1
+        "kvdb.tools.cli.keys.run.health_check.CHECK_LIMIT_SECONDS", 1
     )
     # A subreaper inherits orphans as process 1 does, and needs no privilege.
     adopt = "import ctypes; ctypes.CDLL(None).prctl(36, 1, 0, 0, 0); "

@@ -17,8 +17,8 @@ import pytest
 from attrs import define
 
 from kvdb import embed
+from kvdb.api.etcd.messages import METHODS
 from kvdb.client import TLS, Forbidden, aio, sync
-from kvdb.etcd.messages import METHODS
 from tests.judges.programs import running
 from tests.support.certificates import Authority
 from tests.support.etcd_link import PROGRAMS
@@ -31,8 +31,8 @@ OWN, OTHER = "127.0.0.2", "127.0.0.1"
 """The member's address, and the one from which the system connects to it."""
 
 AS_ON_A_NETWORK = """
-import kvdb.peer.addresses
-kvdb.peer.addresses.is_loopback = lambda host: False
+import kvdb.core.peer.addresses
+kvdb.core.peer.addresses.is_loopback = lambda host: False
 from kvdb.server.entry import main
 main()
 """

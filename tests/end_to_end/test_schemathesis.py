@@ -21,9 +21,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvdb.rest.openapi.document import template_of
-from kvdb.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS
-from kvdb.rest.routes import endpoint_of
+from kvdb.api.rest.openapi.document import template_of
+from kvdb.api.rest.openapi.operations import DESCRIPTIONS, MERGED_ROWS
+from kvdb.api.rest.routes import endpoint_of
 from tests.releases.surface import REQUESTS
 from tests.support import ROOT
 from tests.support.processes import PATIENCE, ask, local_cluster

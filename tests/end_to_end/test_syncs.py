@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kvdb.wal.unsynced import this_boot
+from kvdb.core.wal.unsynced import this_boot
 from tests.support.processes import local_cluster
 
 MORE = ("--sync-interval", "500", "--tick", "20")

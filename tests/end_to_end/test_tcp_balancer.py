@@ -12,7 +12,7 @@ import sys
 import grpc
 import pytest
 
-from kvdb.etcd.messages import PutRequest
+from kvdb.api.etcd.messages import PutRequest
 from tests.support import ROOT
 from tests.support.grpc_methods import method
 from tests.support.processes import (

@@ -15,7 +15,7 @@ import pytest
 
 from kvdb.client import txn
 from kvdb.client.sync import Client
-from tests.dashboard.browser import chromium, open_page
+from tests.api.dashboard.browser import chromium, open_page
 from tests.support.processes import (
     PATIENCE,
     end_with_tests,

@@ -13,8 +13,8 @@ from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
-from kvdb.access.initial import render
 from kvdb.client.sync import Client
+from kvdb.core.access.initial import render
 from tests.end_to_end.mixed_cluster import secure
 from tests.support import ROOT
 from tests.support.kvdbctl import KVDBCTL

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from kvdb.peer.framing import HEADER, MAX_FRAME_BYTES, FrameParser, FrameType
+from kvdb.core.peer.framing import HEADER, MAX_FRAME_BYTES, FrameParser, FrameType
 from tests.fuzz.__main__ import CORPUS, MAX_BYTES, changed
 from tests.fuzz.seeds import SEEDS
 from tests.fuzz.targets import TARGETS

@@ -13,7 +13,7 @@ import shlex
 import time
 import tomllib
 
-from kvdb.cli.files.backup_directory import PART
+from kvdb.tools.cli.files.backup_directory import PART
 from tests.machines import containers
 from tests.machines.site import ADMIN, AUDIT_LOG
 from tests.machines.supplies import FILES

@@ -11,7 +11,7 @@ import sys
 import grpc
 import pytest
 
-from kvdb.etcd.messages import METHODS
+from kvdb.api.etcd.messages import METHODS
 from tests.support import ROOT
 from tests.support.console_docs import Shell, Step, matches, steps_of
 from tests.support.grpc_methods import method

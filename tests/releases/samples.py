@@ -43,6 +43,7 @@ from tests.support.releases import (
     RELEASES,
     WITH_CONTINUOUS_BACKUP,
     code_of,
+    in_layout_of,
     kvdbctl_of,
     python_of,
     released_since,
@@ -74,9 +75,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
-from kvdb.deploy import versions
-from kvdb.deploy.administrator import open_administrator
-from kvdb.deploy.apply.refounding import Refounding
+from kvdb.tools.deploy import versions
+from kvdb.tools.deploy.administrator import open_administrator
+from kvdb.tools.deploy.apply.refounding import Refounding
 
 versions._author = lambda: "ann@laptop"
 with open_administrator(Path("kvdb-cluster/admin"), datetime.now(UTC)) as admin:
@@ -96,13 +97,13 @@ from pathlib import Path
 
 from attrs import evolve
 
-from kvdb.deploy.administrator import open_administrator
-from kvdb.deploy.apply.source import keep_login
+from kvdb.tools.deploy.administrator import open_administrator
+from kvdb.tools.deploy.apply.source import keep_login
 try:
-    from kvdb.deploy.abandoned_machines import AbandonedMember, record_abandoned
+    from kvdb.tools.deploy.abandoned_machines import AbandonedMember, record_abandoned
 except ImportError:  # the names of 0.6.0
-    from kvdb.deploy.lost_machines import LostMember as AbandonedMember
-    from kvdb.deploy.lost_machines import record_lost as record_abandoned
+    from kvdb.tools.deploy.lost_machines import LostMember as AbandonedMember
+    from kvdb.tools.deploy.lost_machines import record_lost as record_abandoned
 
 with open_administrator(Path("kvdb-cluster/admin"), datetime.now(UTC)) as admin:
     admin.change(evolve(admin.record, source=keep_login({SOURCE!r}, admin.path)))
@@ -112,8 +113,8 @@ with open_administrator(Path("kvdb-cluster/admin"), datetime.now(UTC)) as admin:
 
 # After an installation from an index, kvdbctl does not know where it came from.
 INIT_BY_NAME = """
-from kvdb.cli.entry import main
-from kvdb.cli.machines import init
+from kvdb.tools.cli.entry import main
+from kvdb.tools.cli.machines import init
 
 init.own_source = lambda: ""
 main()
@@ -123,7 +124,7 @@ main()
 INTERRUPT_MOVE = """
 from contextlib import suppress
 
-from kvdb.wal import aside
+from kvdb.core.wal import aside
 
 class Interrupted(aside._LocalFiles):
     def rename(self, old, new):
@@ -140,7 +141,7 @@ KEEP_COPIES = """
 import os
 import shutil
 
-from kvdb.wal import aside
+from kvdb.core.wal import aside
 
 for _ in range(2):
     shutil.copytree("contradicted", "kept", copy_function=os.link, dirs_exist_ok=True)
@@ -365,7 +366,7 @@ def keep_few_abandoned_leases(code):
     Lower the limit beyond which the release in `code` forgets leases.  It is no part of
     a format, and 20,000 random ids would make the sample many times larger.
     """
-    path = code / "kvdb/store/leases.py"
+    path = code / in_layout_of(code, "kvdb/core/store/leases.py")
     pattern = r"(?m)^(MAX_ABANDONED_LEASES: Final =) .*"
     source, count = re.subn(pattern, rf"\1 {KEPT_ABANDONED_LEASES}", path.read_text())
     assert count == 1

@@ -156,10 +156,10 @@ def etcd_flags():
 
 def formats():
     """The versions of each kind of file that can be read; samples/ has such files."""
-    from kvdb.backup import file_format, owner, segment
-    from kvdb.store import releases
-    from kvdb.store.snapshots.snapshot import SNAPSHOT_FORMAT
-    from kvdb.transfer.formats.json_lines import EXPORT_FORMAT
+    from kvdb.core.backup import file_format, owner, segment
+    from kvdb.core.store import releases
+    from kvdb.core.store.snapshots.snapshot import SNAPSHOT_FORMAT
+    from kvdb.tools.transfer.formats.json_lines import EXPORT_FORMAT
 
     for kind, numbers in {
         "store": releases.STORE_FORMATS,
@@ -198,7 +198,7 @@ def defined_metrics():
 
 def access_file():
     """The keys of each table, as the error for an unknown one lists them."""
-    from kvdb.access.rules import parse_access
+    from kvdb.core.access.rules import parse_access
 
     for table in ("", "[roles.NAME]", "[users.NAME]", "[anonymous]"):
         try:
@@ -210,9 +210,9 @@ def access_file():
 
 def command_line():
     """Commands, options and exit statuses of kvdbctl."""
-    from kvdb.cli import commands, main
-    from kvdb.cli.runtime import console
-    from kvdb.cli.runtime import options as common
+    from kvdb.tools.cli import commands, main
+    from kvdb.tools.cli.runtime import console
+    from kvdb.tools.cli.runtime import options as common
 
     yield from _command(commands.tree, "kvdbctl")
     yield from (f"kvdbctl {a} is {b}" for a, b in common.ALIASES.items())
@@ -318,7 +318,7 @@ def log_events():
 
 def etcd_api():
     """The addresses of its methods; their messages are etcd's."""
-    from kvdb.etcd.transports.gateway import PATHS
+    from kvdb.api.etcd.transports.gateway import PATHS
 
     yield from (f"etcd /v3/{path} is {method.name}" for path, method in PATHS.items())
 
@@ -386,7 +386,7 @@ def results(url, directory):
     for line in COMMANDS:
         words = line.replace("FILE", f"{directory}/backup").split()
         common = ["--json", f"--endpoints={url}", f"--timeout={PATIENCE}"]
-        command = [sys.executable, "-m", "kvdb.cli", *common, *words]
+        command = [sys.executable, "-m", "kvdb.tools.cli", *common, *words]
         done = subprocess.run(command, capture_output=True, check=False)
         yield f"kvdbctl {line}: exits {done.returncode}"
         for text in (done.stdout or done.stderr).splitlines():

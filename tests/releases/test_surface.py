@@ -3,8 +3,8 @@
 import os
 import re
 
-from kvdb.rest.endpoints import ENDPOINTS
-from kvdb.rest.routes import endpoint_of
+from kvdb.api.rest.endpoints import ENDPOINTS
+from kvdb.api.rest.routes import endpoint_of
 from scripts.reference.python_api import PUBLIC_MODULES
 from tests.releases.surface import FILE, REQUESTS, surface
 from tests.support import ROOT

@@ -10,12 +10,12 @@ from attrs import evolve
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import Clock
 
+from kvdb.core.tls.settings import TLSFiles
 from kvdb.server.host import RealHost
 from kvdb.server.security import Security
-from kvdb.tls.settings import TLSFiles
+from tests.core.tls.memory_files import Files
 from tests.server.config.command_lines import settings
 from tests.support.certificates import NOW, Authority
-from tests.tls.memory_files import Files
 
 
 class Machine(RealHost):

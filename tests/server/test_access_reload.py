@@ -4,15 +4,15 @@ import json
 
 import pytest
 
-from kvdb.access.rules import MAX_USERS
-from kvdb.server import security as security_module
-from kvdb.server.security import load_access
-from kvdb.tls.reload import (
+from kvdb.core.access.rules import MAX_USERS
+from kvdb.core.tls.reload import (
     MAX_ACCESS_FILE_BYTES,
     RELOAD_SECONDS,
     InvalidFile,
     RealFiles,
 )
+from kvdb.server import security as security_module
+from kvdb.server.security import load_access
 from tests.server.machine import Machine, security
 from tests.support.access_files import Beside, cheap
 

@@ -11,7 +11,7 @@ import threading
 import pytest
 from twisted.internet.task import Clock
 
-from kvdb.activity.action import PUT, Action, Result
+from kvdb.api.activity.action import PUT, Action, Result
 from kvdb.server import audit_service
 from kvdb.server.audit_service import AUDIT_WARNING_SECONDS, AuditFile, AuditService
 from kvdb.server.host import RealHost

@@ -6,8 +6,8 @@ import json
 import pytest
 from twisted.internet.defer import ensureDeferred, gatherResults
 
-from kvdb.access.initial import MAX_INITIAL_USERS, parse_initial, render
-from kvdb.store.access.first_enabling import WAS_ENABLED
+from kvdb.core.access.initial import MAX_INITIAL_USERS, parse_initial, render
+from kvdb.core.store.access.first_enabling import WAS_ENABLED
 from tests.server.nodes import Nodes
 from tests.support.timeouts import timed
 

@@ -4,10 +4,10 @@ import os
 
 import pytest
 
-from kvdb.cli.files.backup_directory import PART
-from kvdb.deploy.apply.agent import TIMER_FILE
-from kvdb.deploy.templates import BACKUP_UNIT, unit_text
 from kvdb.server.nightly_backup import find_problem
+from kvdb.tools.cli.files.backup_directory import PART
+from kvdb.tools.deploy.apply.agent import TIMER_FILE
+from kvdb.tools.deploy.templates import BACKUP_UNIT, unit_text
 
 NOW = 2_000_000_000
 BACKUP = "kvdb-20261217T020000Z.backup"

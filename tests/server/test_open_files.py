@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
 
-from kvdb.offline.files import real_filesystem
+from kvdb.core.store.engine.rocks import RocksEngines
 from kvdb.server import open_files
 from kvdb.server.open_files import (
     FEWEST_STORE_FILES,
@@ -18,7 +18,7 @@ from kvdb.server.open_files import (
     reserved_files,
     store_files,
 )
-from kvdb.store.engine.rocks import RocksEngines
+from kvdb.tools.offline.files import real_filesystem
 
 
 def test_a_higher_limit_never_serves_fewer_clients() -> None:

@@ -12,20 +12,20 @@ from queue import SimpleQueue
 import pytest
 from twisted.internet.task import Clock
 
-from kvdb.access.guard import Guard, TooBusy
-from kvdb.backup.pieces import written_by
-from kvdb.node.backup.destination import BackupFailed
+from kvdb.core.access.guard import Guard, TooBusy
+from kvdb.core.backup.pieces import written_by
+from kvdb.core.node.backup.destination import BackupFailed
+from kvdb.core.store.engine.rocks import RocksEngine
+from kvdb.core.threads import NoThread
+from kvdb.core.tls.reload import Reloadable
+from kvdb.core.wal.sync_thread import START_RETRY_SECONDS
 from kvdb.server import host as host_module
 from kvdb.server.backup_threads import open_destination
 from kvdb.server.logs.queue import LogQueue
-from kvdb.store.engine.rocks import RocksEngine
-from kvdb.threads import NoThread
-from kvdb.tls.reload import Reloadable
-from kvdb.wal.sync_thread import START_RETRY_SECONDS
+from tests.core.tls.memory_files import Files
 from tests.support.access_files import access
 from tests.support.host import PATIENCE, free_ports, until
 from tests.support.s3 import KEY_ID, SECRET
-from tests.tls.memory_files import Files
 
 
 @contextmanager
@@ -209,8 +209,8 @@ def test_the_lines_of_a_start_and_an_exit_are_written_without_a_thread():
 
 _USE_S3 = """
 import os
-from kvdb.backup.storage.destination import open_storage
-from kvdb.backup.storage.interface import StorageError
+from kvdb.core.backup.storage.destination import open_storage
+from kvdb.core.backup.storage.interface import StorageError
 from kvdb.server.backup_threads import open_destination
 
 open_destination(None, "s3://bucket/prefix")
@@ -244,7 +244,7 @@ def test_a_member_starts_although_the_threads_for_s3_are_refused():
 _OPEN_A_STORE = """
 import ctypes
 from contextlib import closing
-from kvdb.store.engine.rocks import RocksEngine
+from kvdb.core.store.engine.rocks import RocksEngine
 
 with closing(RocksEngine("own")):
     # From now on, each thread asks for a stack for which no system has room.

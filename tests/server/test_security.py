@@ -25,13 +25,13 @@ from twisted.logger import (
 from twisted.python.usage import UsageError
 from zope.interface import provider
 
-from kvdb.peer.addresses import is_loopback
+from kvdb.core.peer.addresses import is_loopback
+from kvdb.core.tls.settings import TLSFiles
 from kvdb.server.config.listen_urls import is_unspecified
 from kvdb.server.host import RealHost
 from kvdb.server.preflight import StartupError, allow_open_files, check
 from kvdb.server.security import EXPIRY_SECONDS, load_tls
 from kvdb.server.service import Kvdb
-from kvdb.tls.settings import TLSFiles
 from tests.server.config.command_lines import settings
 from tests.server.machine import Machine, put, security
 from tests.server.nodes import Nodes, with_nodes
@@ -250,7 +250,7 @@ def test_missing_packages(
     machine: Machine, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     tls = put(machine, Authority(tmp_path))
-    monkeypatch.setitem(sys.modules, "kvdb.tls.files", None)
+    monkeypatch.setitem(sys.modules, "kvdb.core.tls.files", None)
     with pytest.raises(Exception, match=r"pip install cryptography service-identity"):
         load_tls(machine.files, tls)
 
@@ -402,7 +402,7 @@ async def test_a_new_access_file_ends_watches(nodes: Nodes) -> None:
         def ended(self, error: Exception) -> None:
             ended.append(str(error))
 
-    from kvdb.database import Selection
+    from kvdb.core.database import Selection
 
     node.watch(Selection(), None, Listener())
     access.write_text("")
@@ -452,6 +452,6 @@ async def test_fewer_connections_than_configured(nodes: Nodes) -> None:
         assert [w.partition(" (")[0] for w in status.warnings] == [
             "only 99 client connections are allowed, not 100"
         ] * warned
-        assert kvdb.http.site is not None
-        assert kvdb.http.site.pool_use().limit == limit
+        assert kvdb.api.http.site is not None
+        assert kvdb.api.http.site.pool_use().limit == limit
         await nodes.stop(1)

@@ -13,21 +13,21 @@ from attrs import define, field
 from twisted.internet.task import Clock
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
-from kvdb.node.settings import NodeSettings
-from kvdb.offline.directory import UnusableDirectory, real_disk, result_of
-from kvdb.offline.files import real_filesystem
-from kvdb.offline.recover import opened
-from kvdb.offline.restore import NewCluster, restore
-from kvdb.raft.messages import HardState
+from kvdb.core.node.settings import NodeSettings
+from kvdb.core.raft.messages import HardState
+from kvdb.core.store.commands import Put
+from kvdb.core.store.engine.rocks import RocksEngines
+from kvdb.core.wal.filesystem import FileSystem
+from kvdb.core.wal.instance import PartsDiffer
 from kvdb.server.config.settings import Settings
 from kvdb.server.preflight import StartupError
 from kvdb.server.storage_services import LogService, StoreService
-from kvdb.store.commands import Put
-from kvdb.store.engine.rocks import RocksEngines
-from kvdb.wal.filesystem import FileSystem
-from kvdb.wal.instance import PartsDiffer
-from tests.offline.member import backup_bytes, nothing
+from kvdb.tools.offline.directory import UnusableDirectory, real_disk, result_of
+from kvdb.tools.offline.files import real_filesystem
+from kvdb.tools.offline.recover import opened
+from kvdb.tools.offline.restore import NewCluster, restore
 from tests.support.entries import entry
+from tests.tools.offline.member import backup_bytes, nothing
 
 ONE = {1: "http://127.0.0.1:1"}
 THREE = {n: f"http://127.0.0.1:{n}" for n in (1, 2, 3)}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvdb.node.health.cut_links import CUT_SECONDS
+from kvdb.core.node.health.cut_links import CUT_SECONDS
 from tests.simulation.stable import cluster_of
 
 pytestmark = pytest.mark.logs_errors

@@ -3,7 +3,7 @@
 import pytest
 from twisted.logger import LogLevel, capturedLogs, formatEvent
 
-from kvdb.peer.links import ABSENT_SECONDS
+from kvdb.core.peer.links import ABSENT_SECONDS
 from tests.simulation.stable import cluster_of
 
 

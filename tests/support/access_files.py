@@ -12,9 +12,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
-from kvdb.access.guard import Guard
-from kvdb.access.rules import Access, parse_access
-from kvdb.access.secrets import Hashed
+from kvdb.core.access.guard import Guard
+from kvdb.core.access.rules import Access, parse_access
+from kvdb.core.access.secrets import Hashed
 
 
 @functools.lru_cache(maxsize=64)

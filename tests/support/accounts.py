@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from kvdb.common.key_range import KeyRange
-from kvdb.store.access.account_change import (
+from kvdb.core.store.access.account_change import (
     AccountChange,
     ChangeAccounts,
     KeyGrant,

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from pyrage import x25519
 
-from kvdb.backup.encryption import IDENTITY_VARIABLE
+from kvdb.core.backup.encryption import IDENTITY_VARIABLE
 
 
 def new_key(path):

@@ -5,7 +5,7 @@ from random import Random
 
 from attrs import evolve
 
-from kvdb.rest.context import RestSettings
+from kvdb.api.rest.context import RestSettings
 from tests.support.local_database import Server, undated
 
 SMALL = RestSettings(max_key_bytes=16, max_value_bytes=8)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from kvdb.queries import deletion
-from kvdb.store import transactor
+from kvdb.api.queries import deletion
+from kvdb.core.store import transactor
 
 
 def limit_deletions(

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kvdb.store.engine.base import Engines
-from kvdb.store.store import Store
+from kvdb.core.store.engine.base import Engines
+from kvdb.core.store.store import Store
 
 
 def as_left_by_earlier_release(engines: Engines) -> Store:

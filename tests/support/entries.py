@@ -6,7 +6,7 @@ from typing import Final
 
 from attrs import define
 
-from kvdb.raft.messages import (
+from kvdb.core.raft.messages import (
     NO_NODE,
     ConfChangeSingle,
     ConfChangeType,
@@ -14,16 +14,16 @@ from kvdb.raft.messages import (
     ConfState,
     Entry,
 )
-from kvdb.store.access.permit import Permit
-from kvdb.store.codecs.command_codec import (
+from kvdb.core.store.access.permit import Permit
+from kvdb.core.store.codecs.command_codec import (
     Judged,
     encode_command,
     encode_member_change,
     join_commands,
     with_permit,
 )
-from kvdb.store.commands import Command, Member, Outcome
-from kvdb.store.store import Store
+from kvdb.core.store.commands import Command, Member, Outcome
+from kvdb.core.store.store import Store
 
 SESSION: Final = 5
 TIME_MS: Final = 1_700_000_000_000

@@ -2,8 +2,8 @@
 A store with everything: each command that exists was carried out.  What copies, moves,
 checks or upgrades a store is tried with it, so that nothing made since is forgotten.
 
-A new command needs an example in `entries`; tests/offline/test_everything.py says which
-one is missing.
+A new command needs an example in `entries`; tests/tools/offline/test_everything.py says
+which one is missing.
 
 Rule: the users `root` and `ann` have their names as secrets.
 """
@@ -19,14 +19,11 @@ from typing import Any, Final
 
 from twisted.internet.task import Clock
 
-from kvdb.access.guard import Guard
 from kvdb.common.key_range import KeyRange, one_key, with_prefix
-from kvdb.node.storage.log_and_store import open_log_and_store
-from kvdb.offline.committed import apply_until
-from kvdb.offline.directory import result_of
-from kvdb.offline.files import real_filesystem
-from kvdb.raft.confchange import encode_conf_change
-from kvdb.raft.messages import (
+from kvdb.core.access.guard import Guard
+from kvdb.core.node.storage.log_and_store import open_log_and_store
+from kvdb.core.raft.confchange import encode_conf_change
+from kvdb.core.raft.messages import (
     ConfChangeSingle,
     ConfChangeType,
     ConfChangeV2,
@@ -34,15 +31,15 @@ from kvdb.raft.messages import (
     EntryType,
     HardState,
 )
-from kvdb.store.access.account_change import (
+from kvdb.core.store.access.account_change import (
     AccountChange,
     ChangeAccounts,
     KeyGrant,
     KeyRight,
 )
-from kvdb.store.access.permit import Permit
-from kvdb.store.codecs.command_codec import encode_member_change
-from kvdb.store.commands import (
+from kvdb.core.store.access.permit import Permit
+from kvdb.core.store.codecs.command_codec import encode_member_change
+from kvdb.core.store.commands import (
     Add,
     AdvanceLeaseClock,
     AdvanceRevision,
@@ -63,12 +60,12 @@ from kvdb.store.commands import (
     SetAlarm,
     SetMember,
 )
-from kvdb.store.engine.rocks import RocksEngines
-from kvdb.store.history import MARK_BYTES
-from kvdb.store.log_checksum import BEGIN_CHECKSUM
-from kvdb.store.membership.member_ids import ROTATE_IDS
-from kvdb.store.store import Store
-from kvdb.store.transaction import (
+from kvdb.core.store.engine.rocks import RocksEngines
+from kvdb.core.store.history import MARK_BYTES
+from kvdb.core.store.log_checksum import BEGIN_CHECKSUM
+from kvdb.core.store.membership.member_ids import ROTATE_IDS
+from kvdb.core.store.store import Store
+from kvdb.core.store.transaction import (
     Compare,
     DeleteKeys,
     PutKey,
@@ -77,8 +74,11 @@ from kvdb.store.transaction import (
     Target,
     Transaction,
 )
-from kvdb.wal.instance import InstanceFile
-from kvdb.wal.log import WalIdentity, WriteAheadLog
+from kvdb.core.wal.instance import InstanceFile
+from kvdb.core.wal.log import WalIdentity, WriteAheadLog
+from kvdb.tools.offline.committed import apply_until
+from kvdb.tools.offline.directory import result_of
+from kvdb.tools.offline.files import real_filesystem
 from tests.support.access_files import Beside
 from tests.support.accounts import account_changes
 from tests.support.entries import TIME_MS, Permitted, entry

@@ -25,11 +25,11 @@ from typing import Final
 from attrs import frozen
 
 MODULES: Final = [
-    "kvdb.etcd.server",
-    "kvdb.http.site",
-    "kvdb.http2.authority",
-    "kvdb.node.node",
-    "kvdb.rest.endpoints",
+    "kvdb.api.etcd.server",
+    "kvdb.api.http.site",
+    "kvdb.api.http2.authority",
+    "kvdb.core.node.node",
+    "kvdb.api.rest.endpoints",
     "kvdb.server.metrics.exposition",
     "kvdb.server.config.options",
     "kvdb.server.storage_services",

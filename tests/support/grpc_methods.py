@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from kvdb.etcd.messages import METHODS
+from kvdb.api.etcd.messages import METHODS
 
 
 def method(channel: Any, name: str) -> Any:

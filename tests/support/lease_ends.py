@@ -2,9 +2,9 @@
 
 from functools import partial
 
+from kvdb.api.queries.deletion import complete_end
 from kvdb.common.tasks import completion_of
-from kvdb.queries.deletion import complete_end
-from kvdb.store.commands import EndLease
+from kvdb.core.store.commands import EndLease
 
 
 async def end_lease(node, lease_id):

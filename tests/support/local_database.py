@@ -17,26 +17,26 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase as TestCase
 
-from kvdb.access.guard import Guard
-from kvdb.database import (
+from kvdb.api.http.responses import REASONS
+from kvdb.api.http.site import Site
+from kvdb.api.rest.context import RestSettings
+from kvdb.api.rest.server import make_site
+from kvdb.core.access.guard import Guard
+from kvdb.core.database import (
     MemberStatus,
     NodeStatus,
     Position,
     UnknownMember,
     nothing_to_withdraw,
 )
-from kvdb.http.responses import REASONS
-from kvdb.http.site import Site
-from kvdb.node.backup.online import Backups
-from kvdb.node.leases.lease_expiry import LeaseExpiry
-from kvdb.node.unreplicated import Unreplicated, apply_now
-from kvdb.node.watches import Watches
-from kvdb.rest.context import RestSettings
-from kvdb.rest.server import make_site
-from kvdb.store.access.permit import Permit
-from kvdb.store.commands import Command, Member, Outcome, Reason
-from kvdb.store.engine.memory import MemoryEngines
-from kvdb.store.store import Store
+from kvdb.core.node.backup.online import Backups
+from kvdb.core.node.leases.lease_expiry import LeaseExpiry
+from kvdb.core.node.unreplicated import Unreplicated, apply_now
+from kvdb.core.node.watches import Watches
+from kvdb.core.store.access.permit import Permit
+from kvdb.core.store.commands import Command, Member, Outcome, Reason
+from kvdb.core.store.engine.memory import MemoryEngines
+from kvdb.core.store.store import Store
 
 FAST_PATH = True
 """Whether servers have the fast path; `slow_path` disables it."""

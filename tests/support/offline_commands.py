@@ -7,7 +7,7 @@ from typing import Any
 
 from click.testing import CliRunner, Result
 
-from kvdb.cli.commands import tree
+from kvdb.tools.cli.commands import tree
 
 CLUSTER = "1=http://127.0.0.1:1,2=http://127.0.0.1:2"
 

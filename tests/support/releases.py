@@ -1,6 +1,7 @@
 """The released states, and their code from this repository's history."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -53,10 +54,17 @@ def code_of(commit: str, tree: Path) -> Path:
     return tree
 
 
+def in_layout_of(code: Path, text: str) -> str:
+    """Rewrite today's paths of modules for the release in `code`."""
+    if (code / "kvdb/core").is_dir():
+        return text
+    return re.sub(r"\bkvdb[./](core|api|tools)\b", "kvdb", text)  # up to 0.12.0
+
+
 def python_of(code: Path, directory: Path, *arguments: str) -> None:
     """Run Python in `directory`, with the release in `code`."""
     subprocess.run(
-        [sys.executable, *arguments],
+        [sys.executable, *(in_layout_of(code, one) for one in arguments)],
         cwd=directory,
         env={**os.environ, "PYTHONPATH": str(code)},
         check=True,
@@ -65,4 +73,4 @@ def python_of(code: Path, directory: Path, *arguments: str) -> None:
 
 def kvdbctl_of(code: Path, directory: Path, line: str) -> None:
     """Run the `kvdbctl` of the release in `code`."""
-    python_of(code, directory, "-m", "kvdb.cli", *line.split())
+    python_of(code, directory, "-m", "kvdb.tools.cli", *line.split())

@@ -13,9 +13,9 @@ import schemathesis
 from schemathesis.core.failures import AcceptedNegativeData, ServerError
 from schemathesis.openapi.checks import RejectedPositiveData
 
-from kvdb.etcd.errors import Code
-from kvdb.etcd.transports.gateway import PATHS
-from kvdb.rest.parsing import is_reserved
+from kvdb.api.etcd.errors import Code
+from kvdb.api.etcd.transports.gateway import PATHS
+from kvdb.api.rest.parsing import is_reserved
 
 PEER_URLS = os.environ["TEST_PEER_URLS"].split()
 """Ports that the test holds on the loopback interface."""
@@ -28,7 +28,7 @@ WAITING_CALLS = {
     if method.server_streaming or path in ("lock/lock", "election/campaign")
 }
 """etcd's methods that may wait for another client, or whose response is not one JSON
-object.  tests/etcd has their tests."""
+object.  tests/api/etcd has their tests."""
 
 RULES_BEYOND_SCHEMAS = re.compile(
     "cannot be combined|count_only excludes|require a delimiter"  # between parameters

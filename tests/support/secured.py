@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from attrs import define
 
-from kvdb.cli.access.user import user_entry
+from kvdb.tools.cli.access.user import user_entry
 from tests.support.certificates import Authority, Pair
 from tests.support.processes import LocalCluster, Process, free_ports, until
 

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-from kvdb.offline.directory import locked, read_log, read_store
-from kvdb.store.store import Store
-from kvdb.wal.log import WriteAheadLog
+from kvdb.core.store.store import Store
+from kvdb.core.wal.log import WriteAheadLog
+from kvdb.tools.offline.directory import locked, read_log, read_store
 
 
 @contextmanager

@@ -4,15 +4,15 @@ import os
 
 from twisted.internet.defer import maybeDeferred
 
-from kvdb.access.guard import Guard
+from kvdb.api.etcd.calls import Caller, call_unary
+from kvdb.api.etcd.errors import error_of
+from kvdb.api.etcd.messages import METHODS
+from kvdb.api.etcd.server import make_services
+from kvdb.api.rights.accounts import EnforcedAccounts
 from kvdb.common.lanes import Turns
-from kvdb.etcd.calls import Caller, call_unary
-from kvdb.etcd.errors import error_of
-from kvdb.etcd.messages import METHODS
-from kvdb.etcd.server import make_services
-from kvdb.rights.accounts import EnforcedAccounts
-from tests.etcd.calling import Stream
-from tests.node.cluster import Cluster
+from kvdb.core.access.guard import Guard
+from tests.api.etcd.calling import Stream
+from tests.core.node.cluster import Cluster
 
 BY_NAME = {
     name.rpartition("/")[2]: method

@@ -3,7 +3,7 @@
 import pytest
 
 from kvdb.common.key_range import one_key
-from kvdb.store.access.account_change import KeyRight
+from kvdb.core.store.access.account_change import KeyRight
 from tests.support.accounts import account_changes
 from tests.upstream.members import (
     after_power_loss,

@@ -3,13 +3,13 @@
 import pytest
 
 from kvdb.common.key_range import ALL_KEYS
-from kvdb.offline.files import real_filesystem
-from kvdb.store.commands import Member, Put
-from kvdb.store.engine.base import EngineError
-from kvdb.store.engine.memory import MemoryEngine, MemoryEngines
-from kvdb.store.engine.rocks import RocksEngines
-from kvdb.store.store import Store
-from kvdb.store.transaction import PutKey, Transaction
+from kvdb.core.store.commands import Member, Put
+from kvdb.core.store.engine.base import EngineError
+from kvdb.core.store.engine.memory import MemoryEngine, MemoryEngines
+from kvdb.core.store.engine.rocks import RocksEngines
+from kvdb.core.store.store import Store
+from kvdb.core.store.transaction import PutKey, Transaction
+from kvdb.tools.offline.files import real_filesystem
 from tests.support.entries import entry
 from tests.upstream.members import after_power_loss, single, three
 

@@ -1,7 +1,7 @@
-"""Replication and elections in the core.  Tests of reads are in tests/raft/."""
+"""Replication and elections in the core.  Tests of reads are in tests/core/raft/."""
 
-from kvdb.raft.confchange import encode_conf_change
-from kvdb.raft.messages import (
+from kvdb.core.raft.confchange import encode_conf_change
+from kvdb.core.raft.messages import (
     ConfChange,
     ConfChangeType,
     Entry,
@@ -11,7 +11,7 @@ from kvdb.raft.messages import (
     MessageType,
     Role,
 )
-from tests.raft.group import Group
+from tests.core.raft.group import Group
 
 
 def test_a_late_rejection_does_not_move_next_below_match():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.node.cluster import url
+from tests.core.node.cluster import url
 from tests.upstream.members import Client, after_power_loss, three
 
 

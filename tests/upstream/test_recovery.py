@@ -4,12 +4,12 @@ import shutil
 
 import pytest
 
-from kvdb.offline.directory import real_disk
-from kvdb.raft.messages import ConfChangeType, ConfState
-from kvdb.store.commands import Put
-from tests.offline.member import make_member, nothing, some_commands
-from tests.offline.recovering import URL, change, recover
+from kvdb.core.raft.messages import ConfChangeType, ConfState
+from kvdb.core.store.commands import Put
+from kvdb.tools.offline.directory import real_disk
 from tests.support.stopped import read_directory
+from tests.tools.offline.member import make_member, nothing, some_commands
+from tests.tools.offline.recovering import URL, change, recover
 
 
 @pytest.mark.slow

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvdb.etcd.messages import PutRequest
-from tests.etcd.streams import TYPE, Call, MemoryStream
-from tests.etcd.transports.rpc_server import PUT, Server
+from kvdb.api.etcd.messages import PutRequest
+from tests.api.etcd.streams import TYPE, Call, MemoryStream
+from tests.api.etcd.transports.rpc_server import PUT, Server
 from tests.upstream.members import single
 
 

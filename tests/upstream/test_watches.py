@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvdb.node.watches import PROGRESS_SECONDS
+from kvdb.core.node.watches import PROGRESS_SECONDS
 from tests.upstream.members import (
     after_power_loss,
     catch_up_by_snapshot,

@@ -22,12 +22,12 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgentEndpointFactory, IBodyProducer
 from zope.interface import implementer
 
-from kvdb.etcd.calls import ROTATE_KEY
-from kvdb.etcd.errors import Code
-from kvdb.etcd.messages import METHODS, Method
-from kvdb.etcd.transports.framing import MessageReader, frame
-from kvdb.etcd.transports.gateway import PATHS
-from kvdb.etcd.transports.json_codec import json_of, message_of
+from kvdb.api.etcd.calls import ROTATE_KEY
+from kvdb.api.etcd.errors import Code
+from kvdb.api.etcd.messages import METHODS, Method
+from kvdb.api.etcd.transports.framing import MessageReader, frame
+from kvdb.api.etcd.transports.gateway import PATHS
+from kvdb.api.etcd.transports.json_codec import json_of, message_of
 
 JSON_PATHS: Final = {method.name: path for path, method in PATHS.items()} | {
     ROTATE_KEY.name: "auth/rotate-key"

@@ -28,8 +28,8 @@ from urllib.parse import urlsplit
 from attrs import define, evolve, field
 from twisted.internet.task import deferLater
 
-from kvdb.etcd.errors import Code
-from kvdb.etcd.messages import AlarmRequest, AlarmType
+from kvdb.api.etcd.errors import Code
+from kvdb.api.etcd.messages import AlarmRequest, AlarmType
 from tests.year.etcd_calls import (
     BY_SHORT_NAME,
     JSON_PATHS,

@@ -38,8 +38,8 @@ from twisted.python.failure import Failure
 
 from kvdb.client.network.exchange import HTTPRequest, NoResponse
 from kvdb.client.network.transport import HTTPTransport
+from kvdb.core.store.leases import MAX_ABANDONED_LEASES
 from kvdb.embed import Option
-from kvdb.store.leases import MAX_ABANDONED_LEASES
 from tests.chaos.network import entry
 from tests.support.kvdbctl import KVDBCTL
 from tests.year import http_work, levels

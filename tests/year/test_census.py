@@ -20,10 +20,10 @@ import pytest
 from twisted.logger import LogLevel, capturedLogs, eventAsText
 from twisted.web.client import HTTPConnectionPool
 
+from kvdb.api.etcd.messages import METHODS
+from kvdb.api.rest.endpoints import ENDPOINTS
+from kvdb.api.rest.routes import label_of
 from kvdb.client import Client
-from kvdb.etcd.messages import METHODS
-from kvdb.rest.endpoints import ENDPOINTS
-from kvdb.rest.routes import label_of
 from tests.year import http_work
 from tests.year.census import Census, growing, table, take_census
 from tests.year.etcd_calls import JSON_PATHS, tcp_agent

@@ -15,8 +15,8 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 from weakref import ref
 
-from kvdb.client.clock import LONGEST_SLEEP, now
 from kvdb.client.network.sockets import SocketExchange, SocketTransport
+from kvdb.common.clock import LONGEST_SLEEP, now
 
 T = TypeVar("T")
 

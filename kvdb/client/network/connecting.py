@@ -29,10 +29,10 @@ from twisted.web.iweb import IAgentEndpointFactory, IPolicyForHTTPS
 from zope.interface import implementer
 
 from kvdb.client.network.exchange import CONNECT_SECONDS, IDLE_SECONDS, never
-from kvdb.client.network.hosts.lookups import Lookups
-from kvdb.client.network.hosts.resolver import Resolver
 from kvdb.client.network.pool import Pooled
 from kvdb.common.host_endpoint import HostEndpoint, Preference
+from kvdb.common.lookups import Lookups
+from kvdb.common.resolver import Resolver
 
 
 @implementer(IStreamClientEndpoint)

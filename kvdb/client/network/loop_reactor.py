@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from kvdb.client import clock
+from kvdb.common import clock
 
 
 class _Timer:

@@ -14,8 +14,8 @@ from contextlib import suppress
 from select import POLLIN, POLLOUT
 from typing import Any
 
-from kvdb.client.clock import LONGEST_SLEEP, now
 from kvdb.client.network.sockets import SocketExchange, SocketTransport
+from kvdb.common.clock import LONGEST_SLEEP, now
 
 
 def _wake(waiter: asyncio.Future[None]) -> None:

@@ -19,9 +19,9 @@ from twisted.internet.defer import (
     TimeoutError,
 )
 
-from kvdb.client import clock
 from kvdb.client.network.connections import NEVER, Connections
 from kvdb.client.network.sockets import SocketExchange, SocketTransport
+from kvdb.common import clock
 
 if TYPE_CHECKING:
     from kvdb.client.tls import TLS

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from kvdb.store.membership.peer_urls import read_url
+from kvdb.core.store.membership.peer_urls import read_url
 
 
 def cluster_warnings(

@@ -16,7 +16,7 @@ from typing import Final
 from attrs import frozen
 from twisted.python.usage import UsageError
 
-from kvdb.peer.addresses import is_loopback, url_of
+from kvdb.core.peer.addresses import is_loopback, url_of
 
 MAX_LISTENERS: Final = 32
 """The maximum number of URLs in `--listen-client-urls` or `--listen-metrics-urls`."""

@@ -11,8 +11,8 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
+from kvdb.core.store.membership.peer_urls import read_url, url_problem
 from kvdb.server.config.settings import Settings
-from kvdb.store.membership.peer_urls import read_url, url_problem
 
 
 def parse_peer_url_option(text: str) -> str:

@@ -12,8 +12,8 @@ from collections.abc import Mapping, Sequence
 from importlib import import_module
 from typing import Final
 
+from kvdb.api.etcd.version import VERSION, parse_version
 from kvdb.common.version import __version__
-from kvdb.etcd.version import VERSION, parse_version
 from kvdb.server.etcd_command.flags import (
     ETCD_FLAGS,
     FlagError,

@@ -17,13 +17,13 @@ from typing import Final
 
 from attrs import evolve
 
-from kvdb.peer.addresses import is_secured, url_of
+from kvdb.core.peer.addresses import is_secured, url_of
+from kvdb.core.store.membership.peer_urls import read_url, url_problem
 from kvdb.server.config.listen_urls import Listener, is_unspecified, parse_listen_url
 from kvdb.server.config.option_parsers import parse_cluster
 from kvdb.server.etcd_command.flags import FlagError
 from kvdb.server.etcd_command.sources import Given
 from kvdb.server.preflight import all_addresses
-from kvdb.store.membership.peer_urls import read_url, url_problem
 
 _DEFAULT_PEER_PORT: Final = 2380
 

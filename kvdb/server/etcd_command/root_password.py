@@ -6,8 +6,8 @@ import os
 from collections.abc import Mapping
 from typing import Final
 
-from kvdb.access.secrets import MAX_SECRET_BYTES
 from kvdb.common.saved_text import read_secret_file, typed_path
+from kvdb.core.access.secrets import MAX_SECRET_BYTES
 from kvdb.server.etcd_command.flags import FlagError
 
 ROOT_PASSWORD: Final = "ETCD_ROOT_PASSWORD"

@@ -28,7 +28,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
-from kvdb.threads import RetriedThread
+from kvdb.core.threads import RetriedThread
 
 MAX_QUEUED_LOG_BYTES: Final = 1 << 20
 """The total size of the log lines that may wait to be written; more are dropped."""

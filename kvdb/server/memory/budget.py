@@ -20,21 +20,21 @@ from typing import Final
 
 from attrs import frozen
 
-from kvdb.common.large_reads import MAX_HELD_BYTES, MAX_PERMITS, PERMIT_BYTES
-from kvdb.etcd.transactions.txn_response import MAX_RESPONSE_BYTES
-from kvdb.http.body_quota import MAX_BODIES_BYTES
-from kvdb.http.unsent import MAX_UNSENT_BYTES
-from kvdb.http2.engine import CONNECTION_WINDOW
-from kvdb.http2.server import MAX_HELD_REQUEST_BYTES
-from kvdb.node.large_revisions import MAX_CACHED_BYTES
-from kvdb.node.settings import MAX_UNCOMMITTED_BYTES
-from kvdb.node.writes.proposals import MAX_QUEUED_BYTES
-from kvdb.queries.range_query import (
+from kvdb.api.etcd.transactions.txn_response import MAX_RESPONSE_BYTES
+from kvdb.api.http.body_quota import MAX_BODIES_BYTES
+from kvdb.api.http.unsent import MAX_UNSENT_BYTES
+from kvdb.api.http2.engine import CONNECTION_WINDOW
+from kvdb.api.http2.server import MAX_HELD_REQUEST_BYTES
+from kvdb.api.queries.range_query import (
     MAX_ALL_SORTED_BYTES,
     MAX_SORTED_BYTES,
 )
-from kvdb.store.engine.rocks import CACHE_BYTES, WRITE_BUFFER_BYTES
-from kvdb.store.ranges.block_cache import MAX_HOT_BYTES
+from kvdb.common.large_reads import MAX_HELD_BYTES, MAX_PERMITS, PERMIT_BYTES
+from kvdb.core.node.large_revisions import MAX_CACHED_BYTES
+from kvdb.core.node.settings import MAX_UNCOMMITTED_BYTES
+from kvdb.core.node.writes.proposals import MAX_QUEUED_BYTES
+from kvdb.core.store.engine.rocks import CACHE_BYTES, WRITE_BUFFER_BYTES
+from kvdb.core.store.ranges.block_cache import MAX_HOT_BYTES
 
 MIB: Final = 1 << 20
 

@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from kvdb.etcd.backend import shown_id
-from kvdb.etcd.calls import ROTATE_KEY
-from kvdb.etcd.messages import METHODS
-from kvdb.peer.peers import PeerStatus
+from kvdb.api.etcd.backend import shown_id
+from kvdb.api.etcd.calls import ROTATE_KEY
+from kvdb.api.etcd.messages import METHODS
+from kvdb.core.peer.peers import PeerStatus
 from kvdb.server.metrics.table import COUNTER, GAUGE, HISTOGRAM, METRICS, Row, Scrape
 
 _OWN: Final = {row.name.removeprefix("kvdb_"): row for row in METRICS}

@@ -24,13 +24,13 @@ from prometheus_client.core import (
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
-from kvdb.http.site import Site
-from kvdb.node.node import Node
-from kvdb.peer.peers import Peers
+from kvdb.api.http.site import Site
+from kvdb.core.node.node import Node
+from kvdb.core.peer.peers import Peers
+from kvdb.core.telemetry.histogram import BOUNDS
 from kvdb.server.logs.queue import LogQueue
 from kvdb.server.metrics.etcd_metrics import ETCD_METRICS
 from kvdb.server.metrics.table import COUNTER, HISTOGRAM, METRICS, Row, Scrape
-from kvdb.telemetry.histogram import BOUNDS
 
 
 @define(slots=True, eq=False)

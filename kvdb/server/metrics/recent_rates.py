@@ -18,10 +18,10 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvdb.health import Condition
-from kvdb.http.site import Site
-from kvdb.node.node import Node
-from kvdb.telemetry.histogram import quantile
+from kvdb.api.http.site import Site
+from kvdb.core.health import Condition
+from kvdb.core.node.node import Node
+from kvdb.core.telemetry.histogram import quantile
 
 log = Logger(namespace="kvdb.server")
 

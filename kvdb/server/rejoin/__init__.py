@@ -1,5 +1,6 @@
 """
-A member's own side of `--rejoin`; `kvdb.node.members.replacements` is the cluster's.
+A member's own side of `--rejoin`; `kvdb.core.node.members.replacements` is the
+cluster's.
 
 `starting` settles what becomes of the data directory before the node starts, and
 `running` ends a process whose member has to be replaced.  Both describe the directory

@@ -11,13 +11,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvdb.common.manual import manual_page
-from kvdb.peer.addresses import tcp_dial
-from kvdb.peer.exchanges import Exchanges
+from kvdb.core.peer.addresses import tcp_dial
+from kvdb.core.peer.exchanges import Exchanges
+from kvdb.core.wal.log import WalIdentity
 from kvdb.server.host import Host
 from kvdb.server.rejoin.asker import Asker
 from kvdb.server.rejoin.directory import describe
 from kvdb.server.security import Security
-from kvdb.wal.log import WalIdentity
 
 TELL_SECONDS: Final = 2.0
 """The longest that a member delays its exit in order to tell others of a conflict."""

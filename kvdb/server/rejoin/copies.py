@@ -16,14 +16,14 @@ from twisted.logger import Logger
 
 from kvdb.common.escaping import shell_word
 from kvdb.common.manual import manual_page
+from kvdb.core.wal import aside
 from kvdb.server.host import Host
-from kvdb.wal import aside
 
 log = Logger(namespace="kvdb.server")
 
 
 def label_copies(host: Host, data_dir: str) -> None:
-    """Call `kvdb.wal.aside.label_copies` with today's date."""
+    """Call `kvdb.core.wal.aside.label_copies` with today's date."""
     today = datetime.fromtimestamp(host.time_of_day(), UTC)
     aside.label_copies(host.filesystem, data_dir, f"{today:%Y%m%d}")
 

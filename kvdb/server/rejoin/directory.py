@@ -11,17 +11,17 @@ from typing import Final
 
 from attrs import field, frozen
 
-from kvdb.node.storage.log_and_store import ForeignStore, LogAndStore
-from kvdb.peer.handshake import MemberIdentity
-from kvdb.peer.rejoining import RejoinRequest
-from kvdb.raft.log import AcknowledgedLost
-from kvdb.store.engine.base import EngineCorrupt
-from kvdb.wal.filesystem import FileSystem
-from kvdb.wal.instance import InstanceFile, PartsDiffer
-from kvdb.wal.log import WalIdentity
-from kvdb.wal.salvage import SalvagedLog
-from kvdb.wal.segment import CorruptLog
-from kvdb.wal.unsynced import PowerWasLost
+from kvdb.core.node.storage.log_and_store import ForeignStore, LogAndStore
+from kvdb.core.peer.handshake import MemberIdentity
+from kvdb.core.peer.rejoining import RejoinRequest
+from kvdb.core.raft.log import AcknowledgedLost
+from kvdb.core.store.engine.base import EngineCorrupt
+from kvdb.core.wal.filesystem import FileSystem
+from kvdb.core.wal.instance import InstanceFile, PartsDiffer
+from kvdb.core.wal.log import WalIdentity
+from kvdb.core.wal.salvage import SalvagedLog
+from kvdb.core.wal.segment import CorruptLog
+from kvdb.core.wal.unsynced import PowerWasLost
 
 _LOSSES: Final = (
     AcknowledgedLost,

@@ -3,10 +3,10 @@
 import pytest
 from twisted.internet.defer import Deferred, TimeoutError
 
-from kvdb.cli.runtime.command_client import CommandClient
 from kvdb.client import OutcomeUnknown, testing
 from kvdb.client.network.calls import MAX_OVERLAP
 from kvdb.client.testing import FakeCluster
+from kvdb.tools.cli.runtime.command_client import CommandClient
 from tests.client.scripted import answer, put_script
 
 WRITTEN = answer(204, ETag='"7"')

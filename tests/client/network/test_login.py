@@ -6,16 +6,16 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from kvdb.access.guard import Guard
-from kvdb.cli.runtime.command_client import CommandClient
+from kvdb.api.rest.context import RestSettings
+from kvdb.api.rest.server import make_site
 from kvdb.client import Unauthorized
 from kvdb.client.network.login import SECRET_CHANGE_SECONDS
 from kvdb.client.settings import Clock
 from kvdb.client.testing import FakeCluster
 from kvdb.common.saved_text import read_secret_file
-from kvdb.rest.context import RestSettings
-from kvdb.rest.server import make_site
-from kvdb.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.core.access.guard import Guard
+from kvdb.core.store.access.account_change import AccountChange, ChangeAccounts
+from kvdb.tools.cli.runtime.command_client import CommandClient
 from tests.support.access_files import Beside, cheap
 from tests.support.accounts import enable_accounts
 

@@ -11,7 +11,6 @@ import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 
-from kvdb.cli.runtime.command_client import CommandClient
 from kvdb.client import NoSpace, sync
 from kvdb.client.client import ATTEMPT_TIMEOUT
 from kvdb.client.network.blocking import run
@@ -21,6 +20,7 @@ from kvdb.client.network.hosts.address_order import AddressOrder
 from kvdb.client.network.on_reactor import ReactorTransport
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.settings import Clock
+from kvdb.tools.cli.runtime.command_client import CommandClient
 from tests.client.network.transports import connect, over_all_transports
 from tests.support.processes import PATIENCE
 

@@ -7,8 +7,8 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from kvdb.access.initial import render
 from kvdb.client import TLS, Forbidden, Unauthorized
+from kvdb.core.access.initial import render
 from kvdb.testing import Cluster
 from tests.client.holders import holder, outlast_ttl, over_all_clients
 from tests.support.certificates import Authority

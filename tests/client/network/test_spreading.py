@@ -4,9 +4,9 @@ from collections import Counter
 
 from twisted.internet.defer import Deferred
 
-from kvdb.cli.runtime.options import make_client
 from kvdb.client.network.spreading import RETURN_SECONDS
 from kvdb.client.testing import FakeCluster
+from kvdb.tools.cli.runtime.options import make_client
 from tests.client.scripted import answer, put_script
 
 

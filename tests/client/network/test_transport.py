@@ -19,9 +19,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import SSL4ServerEndpoint
 from twisted.internet.protocol import Factory, Protocol
 
-from kvdb.cli import main
 from kvdb.client import TLS, Client, NotTrusted, Unavailable, UnexpectedResponse
 from kvdb.client.network import trust
+from kvdb.tools.cli import main
 from tests.client.network.transports import connect, over_all_transports
 from tests.client.network.web_server import BACKUP, Handler, serving, serving_tls
 from tests.support.certificates import Authority

@@ -17,10 +17,11 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 import kvdb.client
-from kvdb.client import clock, testing
+from kvdb.client import testing
 from kvdb.client.aio import shared_time
 from kvdb.client.aio import testing as aio_testing
 from kvdb.client.sync import testing as sync_testing
+from kvdb.common import clock
 
 EPOCH = 1_700_000_000.0
 LONGEST_RUN = 5000

@@ -3,9 +3,9 @@
 import pytest
 from twisted.python.usage import UsageError
 
-from kvdb.node.settings import NO_HISTORY
+from kvdb.core.node.settings import NO_HISTORY
 from kvdb.server.config.options import Options
-from tests.node.cluster import Cluster
+from tests.core.node.cluster import Cluster
 
 
 def settings_of(*words):

@@ -4,11 +4,11 @@ import json
 from itertools import pairwise
 
 from kvdb.common.large_reads import PERMIT_BYTES
+from kvdb.core.telemetry.limits import Limit
 from kvdb.server import preflight
 from kvdb.server.config.options import Options
 from kvdb.server.memory import budget
 from kvdb.server.memory.budget import MIB, OPTION, PARTS, MemoryBudget
-from kvdb.telemetry.limits import Limit
 from tests.server.nodes import Nodes
 from tests.support.timeouts import timed
 

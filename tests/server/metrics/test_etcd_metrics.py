@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from kvdb.common.key_range import with_prefix
-from kvdb.database import Selection
+from kvdb.core.database import Selection
 from kvdb.server.metrics.etcd_metrics import ETCD_METRICS
 from kvdb.server.metrics.table import COUNTER, METRICS
 from tests.server.metrics.scraping import samples

@@ -13,13 +13,13 @@ from unittest.mock import patch
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvdb.database import NodeStatus
-from kvdb.node.writes.write_window import COMMAND_WORK, WriteWindow
-from kvdb.rest.routes import label_of
+from kvdb.api.rest.routes import label_of
+from kvdb.core.database import NodeStatus
+from kvdb.core.node.writes.write_window import COMMAND_WORK, WriteWindow
+from kvdb.core.store.commands import Delete, Put
+from kvdb.core.telemetry.histogram import BOUNDS, Histogram, quantile
 from kvdb.server.metrics.exposition import Metrics
 from kvdb.server.metrics.table import METRICS
-from kvdb.store.commands import Delete, Put
-from kvdb.telemetry.histogram import BOUNDS, Histogram, quantile
 from scripts.reference.metrics import name_of
 from tests.server.metrics.scraping import samples
 from tests.server.nodes import Nodes, with_nodes

@@ -8,14 +8,14 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from kvdb.health import Condition
+from kvdb.core.health import Condition
+from kvdb.core.telemetry.histogram import Histogram
 from kvdb.server.metrics.recent_rates import (
     MAX_POINTS,
     POINT_SECONDS,
     SERIES,
     RecentRates,
 )
-from kvdb.telemetry.histogram import Histogram
 
 
 class RecentRatesTests(SynchronousTestCase):

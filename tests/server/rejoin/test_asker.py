@@ -4,8 +4,8 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
-from kvdb.peer.handshake import MemberIdentity
-from kvdb.peer.rejoining import RejoinRequest, Ruling, Verdict
+from kvdb.core.peer.handshake import MemberIdentity
+from kvdb.core.peer.rejoining import RejoinRequest, Ruling, Verdict
 from kvdb.server.rejoin.asker import Asker
 
 OWN, FOLLOWER, LEADER = (f"http://db{number}:1" for number in range(3))

@@ -1,0 +1,1 @@
+"""Accepts clients' connections, and serves the HTTP API and etcd's."""

@@ -1,0 +1,1 @@
+"""Orders writes, makes them durable, applies them and backs them up."""

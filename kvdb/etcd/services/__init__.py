@@ -1,1 +1,0 @@
-"""The services of etcd's API, except transactions (`kvdb.etcd.transactions`)."""

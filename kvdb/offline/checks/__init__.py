@@ -1,1 +1,0 @@
-"""The checks of `kvdb.offline.fsck`, and the form of their findings."""

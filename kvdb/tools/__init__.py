@@ -1,0 +1,1 @@
+"""`kvdbctl`, and what it does with machines, files and stopped members."""

@@ -1,0 +1,1 @@
+"""The checks of `kvdb.tools.offline.fsck`, and the form of their findings."""
