@@ -20,18 +20,20 @@ def main(least: float) -> int:
     coverage = Coverage()
     coverage.load()
     packages: dict[str, tuple[int, int]] = {}
-    for path in sorted(set(Path("kvdb").rglob("*.py")) - {UNCOUNTED}):
-        package = path.parts[1] if len(path.parts) > 2 else "(database)"
+    sources = {*Path("kvdb").rglob("*.py"), *Path("simulation").rglob("*.py")}
+    for path in sorted(sources - {UNCOUNTED}):
+        depth = 3 if path.parts[1] in ("api", "core", "tools") else 2
+        package = "/".join(path.parent.parts[:depth])
         _, statements, _, missing, _ = coverage.analysis2(str(path))
         total, missed = packages.get(package, (0, 0))
         packages[package] = total + len(statements), missed + len(missing)
     failed = False
-    print("coverage of kvdb/ by package:")
+    print("coverage by package:")
     for package, (total, missed) in sorted(packages.items()):
         percent = 100 * (total - missed) / max(total, 1)
         failed |= percent < least
         note = f"  below {least:g}%" if percent < least else ""
-        print(f"  {package:12} {percent:5.1f}%  of {total} lines{note}")
+        print(f"  {package:20} {percent:5.1f}%  of {total} lines{note}")
     return int(failed)
 
 

@@ -69,7 +69,7 @@ SLOW: Final = (
     "client/test_aio_threads.py",  # needs FastAPI, which only `make slow` installs
     "client/test_end_to_end.py",
     "client/test_secured.py",
-    "dashboard",
+    "api/dashboard",
     "end_to_end",
     "mutants",
     "simulation",
@@ -77,34 +77,38 @@ SLOW: Final = (
 """Packages of tests that are marked `slow` as a whole."""
 
 SLOW_IN_PROCESS: Final = (
-    "access",
-    "backup",
-    "cli",
+    "core/access",
+    "core/backup",
+    "tools/cli",
     "contract",
-    "deploy",
+    "tools/deploy",
     "embed",
-    "etcd",
-    "http",
-    "http2",
-    "node",
-    "offline",
-    "peer",
-    "queries",
-    "rest",
+    "api/etcd",
+    "api/http",
+    "api/http2",
+    "core/node",
+    "tools/offline",
+    "core/peer",
+    "api/queries",
+    "api/rest",
     "simulation",
-    "store",
+    "core/store",
     "testing",
-    "tls",
-    "wal",
+    "core/tls",
+    "core/wal",
 )
 """Packages whose slow tests run the code under test in their own process."""
 
-COUNTED_WITH_CHILDREN: Final = ("cli", "deploy", "test_pytest_plugin.py")
+COUNTED_WITH_CHILDREN: Final = ("tools/cli", "tools/deploy", "test_pytest_plugin.py")
 """Tests whose child processes count lines too, because some code runs only there."""
 
 WITHOUT_SYNCS: Final = (
-    *("core/backup", "server", "upstream"),
-    *("tools/cli", "tools/deploy", "tools/offline"),
+    "core/backup",
+    "server",
+    "tools/cli",
+    "tools/deploy",
+    "tools/offline",
+    "upstream",
 )
 """Packages whose tests write many real files, and simulate no loss of power on them."""
 
@@ -175,7 +179,8 @@ def coverage_of_children(tmp_path_factory: pytest.TempPathFactory) -> Path:
     root = Path(__file__).parent.parent
     path = tmp_path_factory.mktemp("coverage") / "settings.ini"
     path.write_text(
-        f"[run]\ninclude = {root}/kvdb/*\ndata_file = {root}/.coverage\n"
+        f"[run]\ninclude = {root}/kvdb/*, {root}/simulation/*\n"
+        f"data_file = {root}/.coverage\n"
         "parallel = true\ndisable_warnings = no-data-collected, no-sysmon\n"
     )
     return path

@@ -68,3 +68,24 @@ def try_release(site):
         assert "final" in site.type(APPLY)
         assert count_upgraded() == 3
         assert_nothing_to_apply(site)
+
+
+def upgrade_with_previous(site):
+    """0.12.0's kvdbctl upgrades a cluster, and today's takes it back."""
+
+    def builds():
+        return {running_build(site, host) for host in FOUNDERS}
+
+    site.type(f"kvdbctl init {' '.join(FOUNDERS)}")
+    site.type(APPLY)
+    site.options = {host: {} for host in FOUNDERS}
+    site.machines.type(f"{ADMIN} put /greeting hello")
+    add_writing_user(site)
+    previous = builds()
+    with site.under_writes() as writer:
+        site.type(f"{APPLY} --source {FILES}/current/*.whl")
+        assert builds().isdisjoint(previous)
+        writer.goes_on()
+        update_own_kvdbctl(site)
+        site.type(f"{APPLY} --source {FILES}/released/*.whl")
+        assert builds() == previous

@@ -41,6 +41,7 @@ SCENARIOS = (
         released=steps.FOUNDERS,
     ),
     Scenario("paused-cluster", (paused.install_previous, paused.try_release)),
+    Scenario("returning-cluster", (paused.upgrade_with_previous,)),
     Scenario("named-cluster", (by_name.install_by_name, by_name.upgrade_by_name)),
     Scenario(
         "compiled-cluster",

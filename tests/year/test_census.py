@@ -52,7 +52,7 @@ removed, so that this member can never come back with its old log.
 
 CACHED_RECORDS: Final = "members: items in Records."
 MOST_CACHED_RECORDS: Final = (
-    3 * CONSTANTS["store.ranges.block_cache.MAX_HOT_BYTES"] // 112
+    3 * CONSTANTS["core.store.ranges.block_cache.MAX_HOT_BYTES"] // 112
 )
 """
 A member caches a block of keys only once it has read it often, which may first happen
@@ -61,7 +61,7 @@ members, in which each key takes at least 112 bytes.
 """
 
 TOP_ROWS: Final = ("members: items in Table.rows", "members: objects of Counts")
-MOST_TOP_ROWS: Final = 3 * 4 * 2 * 2 * CONSTANTS["activity.traffic.MAX_TOP_ROWS"]
+MOST_TOP_ROWS: Final = 3 * 4 * 2 * 2 * CONSTANTS["api.activity.traffic.MAX_TOP_ROWS"]
 """
 A member counts requests for a depth of `top` only once that depth has been asked of it,
 which may first happen late in a run.  So these counts are compared with what fits into

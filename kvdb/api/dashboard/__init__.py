@@ -1,1 +1,8 @@
-"""The dashboard: a web page that every member serves at `/_/ui/`."""
+"""
+The dashboard: a web page that every member serves at `/_/ui/`.
+
+::
+
+    resource  serves the files
+    static/   the page, its scripts and its styles
+"""

@@ -1,6 +1,13 @@
 """
 The kvdb client for asyncio programs.  See docs/guides/python-client.md.
 
+::
+
+    client                the plain calls
+    wrappers              watches, leases, locks and recipes
+    per_loop              a value for each event loop
+    testing, shared_time  a cluster in memory, and its clock
+
 Import the classes of errors and results from `kvdb.client`.
 """
 

@@ -15,7 +15,7 @@ with `calls`.
     connecting, twisted_tls       its connections
     pool, live_leases             idle connections, and those reserved for renewals
     trust                         what the two implementations of TLS share
-    hosts                         host names, and the choice among their addresses
+    hosts                         the choice among a host's addresses
     link_speed                    whether compressed responses pay
     login                         the credentials, from a file that may change
     addresses, events             URLs, and Server-Sent Events

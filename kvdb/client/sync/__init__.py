@@ -2,6 +2,13 @@
 The blocking kvdb client, for Flask, Django and scripts.  See
 docs/guides/python-client.md.
 
+::
+
+    client                 the plain calls
+    wrappers, loop_thread  watches, leases, locks and recipes, and their thread
+    callers, uwsgi         the callers and forks that are unsafe
+    testing                a cluster in memory
+
 Import the classes of errors and results from `kvdb.client`.
 """
 
