@@ -452,6 +452,6 @@ async def test_fewer_connections_than_configured(nodes: Nodes) -> None:
         assert [w.partition(" (")[0] for w in status.warnings] == [
             "only 99 client connections are allowed, not 100"
         ] * warned
-        assert kvdb.api.http.site is not None
-        assert kvdb.api.http.site.pool_use().limit == limit
+        assert kvdb.http.site is not None
+        assert kvdb.http.site.pool_use().limit == limit
         await nodes.stop(1)
