@@ -9,6 +9,7 @@ from click.testing import CliRunner
 from twisted.python.usage import UsageError
 
 from kvdb.client.tls import TLS
+from kvdb.common.saved_text import decode_text
 from kvdb.core.access.rules import parse_access
 from kvdb.core.tls.files import load
 from kvdb.core.tls.reload import RealFiles
@@ -152,3 +153,16 @@ def test_all_addresses_with_and_without_ipv6(monkeypatch):
 def test_a_trailing_comma_is_named():
     with pytest.raises(ValueError, match="no comma"):
         parse_access(b'{"roles": {},}')
+
+
+@pytest.mark.parametrize(
+    ("data", "why"),
+    [
+        (bytes(16), "line 1: is not UTF-8"),
+        (b"\xef\xbb\xbfA=1\nB=2\n#\xe9\n", "line 3: is not UTF-8"),
+        ("A=1".encode("utf-16") + b"\n", "line 1: is not UTF-16"),
+    ],
+)
+def test_what_is_not_text_is_refused_with_its_line(data, why):
+    with pytest.raises(ValueError, match=why):
+        decode_text(data)
