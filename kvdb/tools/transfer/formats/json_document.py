@@ -1,9 +1,10 @@
 """
 Reads the keys in a JSON object, and in what `consul kv export` and `etcdctl get` print.
 
-A list in an object is stored as it is written, with its escapes and the digits of its
-numbers, and `json` does not tell where a value stands in the text.  So this module
-steps through the objects itself, and leaves each value to `json`.
+This module steps through the outer objects and arrays itself, and leaves all else to
+`json`.  A list in an object is stored as it is written, with its escapes, and `json`
+does not tell where a value stands.  And parsing a whole dump at once takes up to
+twenty-five times its size in memory.
 """
 
 from __future__ import annotations
@@ -53,16 +54,16 @@ class _Cursor:
             self.fail(f"Expecting '{character}'" if character else "Extra data")
         self._move_to(self.position + len(character))
 
-    def fields(self) -> Iterator[int]:
-        """Yield the line of each field of an object.  The caller reads the field."""
-        self.expect("{")
-        if self.peek() != "}":
+    def items(self, opening: str, closing: str) -> Iterator[int]:
+        """Yield the line of each item in brackets.  The caller reads the item."""
+        self.expect(opening)
+        if self.peek() != closing:
             yield self.line
-            while self.peek() != "}":
+            while self.peek() != closing:
                 self.expect(",")
                 self.peek()
                 yield self.line
-        self.expect("}")
+        self.expect(closing)
 
     def value(self) -> tuple[Any, str]:
         """Read the next value, and return it both parsed and as it is written."""
@@ -71,7 +72,7 @@ class _Cursor:
         try:
             value, end = JSON_DECODER.raw_decode(self.text, start)
         except json.JSONDecodeError as error:
-            raise _syntax_error(self.text, error) from None
+            self._refuse(error)
         except (ValueError, RecursionError) as error:
             raise InvalidInput(f"line {self.line}: {error}") from None
         self._move_to(end)
@@ -79,30 +80,16 @@ class _Cursor:
 
     def fail(self, message: str) -> NoReturn:
         """Report a syntax error at the current position."""
-        error = json.JSONDecodeError(message, self.text, self.position)
-        raise _syntax_error(self.text, error)
+        self._refuse(json.JSONDecodeError(message, self.text, self.position))
+
+    def _refuse(self, error: json.JSONDecodeError) -> NoReturn:
+        place = f"line {error.lineno}, column {error.colno}"
+        hint = syntax_hint(self.text, error)
+        raise InvalidInput(f"{place}: {error.msg}{hint}") from None
 
     def _move_to(self, position: int) -> None:
         self.line += self.text.count("\n", self.position, position)
         self.position = position
-
-
-def _syntax_error(text: str, error: json.JSONDecodeError) -> InvalidInput:
-    place = f"line {error.lineno}, column {error.colno}"
-    return InvalidInput(f"{place}: {error.msg}{syntax_hint(text, error)}")
-
-
-def _parse(text: str, kind: type) -> Any:
-    """Return the document in `text`, which must be a `dict` or a `list`, by `kind`."""
-    try:
-        document = JSON_DECODER.decode(text)
-    except json.JSONDecodeError as error:
-        raise _syntax_error(text, error) from None
-    except (ValueError, RecursionError) as error:
-        raise InvalidInput(str(error)) from None
-    if not isinstance(document, kind):
-        raise InvalidInput(f"is not a JSON {'object' if kind is dict else 'array'}")
-    return document
 
 
 def read_json_object(text: str) -> Iterator[Located]:
@@ -115,7 +102,7 @@ def read_json_object(text: str) -> Iterator[Located]:
 def _keys_of_object(cursor: _Cursor, parent: str, depth: int) -> Iterator[Located]:
     check_nesting(cursor.line, depth)
     lines: dict[str, int] = {}
-    for line in cursor.fields():
+    for line in cursor.items("{", "}"):
         if cursor.peek() != '"':
             cursor.fail("Expecting a name in double quotes")
         name, written = cursor.value()
@@ -144,8 +131,10 @@ def read_consul_export(text: str) -> Iterator[Located]:
     Yield the keys in the output of `consul kv export`: an array of objects with `key`,
     `value` in Base64, and fields such as `flags` that kvdb has no use for.
     """
-    for number, item in enumerate(_parse(text, list), 1):
-        place = f"key {number}"
+    cursor = _Cursor(text)
+    for line in cursor.items("[", "]"):
+        place = f"line {line}"
+        item, _ = cursor.value()
         # Consul's HTTP API capitalizes the names, and has null for an empty value.
         pairs = item.items() if isinstance(item, dict) else ()
         fields = {name.lower(): value for name, value in pairs}
@@ -159,6 +148,7 @@ def read_consul_export(text: str) -> Iterator[Located]:
         yield Located(
             place, SourceKey(key, from_base64(place, "value", encoded), False)
         )
+    cursor.expect("")
 
 
 def read_etcdctl_dump(text: str) -> Iterator[Located]:
@@ -166,24 +156,32 @@ def read_etcdctl_dump(text: str) -> Iterator[Located]:
     Yield the keys in the output of `etcdctl get -w json`, which is also the response of
     etcd's JSON gateway: an object whose `kvs` have a `key` and a `value` in Base64.
     """
-    fields = _parse(text, dict)
-    items = fields.pop("kvs", [])
-    if fields.keys() - {"header", "more", "count"} or not isinstance(items, list):
-        raise InvalidInput(
-            "is not the output of etcdctl get -w json; to read it as settings, use"
-            " --format json"
-        )
-    has_values = False
-    for number, item in enumerate(items, 1):
-        found = _etcd_key(f"key {number}", item)
-        has_values = has_values or bool(found.entry.value)
-        yield found
-    if fields.get("more") or (not items and fields.get("count", 0) not in (0, "0")):
+    cursor = _Cursor(text)
+    fields: dict[str, Any] = {}
+    count, has_values = 0, False
+    for line in cursor.items("{", "}"):
+        name, _ = cursor.value()
+        if name not in ("header", "kvs", "more", "count"):
+            raise InvalidInput(
+                f"line {line}: is not the output of etcdctl get -w json; to read it as"
+                " settings, use --format json"
+            )
+        cursor.expect(":")
+        if name != "kvs":
+            fields[name], _ = cursor.value()
+            continue
+        for item_line in cursor.items("[", "]"):
+            count += 1
+            found = _etcd_key(f"line {item_line}, key {count}", cursor.value()[0])
+            has_values = has_values or bool(found.entry.value)
+            yield found
+    cursor.expect("")
+    if fields.get("more") or (not count and fields.get("count", 0) not in (0, "0")):
         raise InvalidInput(
             "has only a part of the keys: run etcdctl get without --limit or"
             " --count-only"
         )
-    if items and not has_values:
+    if count and not has_values:
         # etcd omits an empty value, so the two cases look the same.
         raise InvalidInput("has no values: run etcdctl get without --keys-only")
 

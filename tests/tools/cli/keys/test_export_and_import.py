@@ -339,7 +339,7 @@ INVALID = [
     (
         "a.json",
         '[{"key": "a", "flags": 0, "value": ""},\n3]',
-        "key 2: an array must have",
+        "line 2: an array must have",
     ),
     ("a.json", '{"a": 1,\n"%s": 2}' % ("k" * 4096), "line 2: the key has 4097 bytes"),
     ("a.toml", "a = 1\na = 2\n", "line 2, column "),
