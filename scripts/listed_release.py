@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-PAGE: Final = "docs/reference/earlier-releases.md"
+PAGE: Final = "docs/guides/upgrade.md"
 
 
 def in_history(name: str) -> str:

@@ -1,11 +1,11 @@
-# Publishes one release.  docs/internals/releasing.md says what its owner must set up first.
+# Publishes one release.  CONTRIBUTING.md says what its owner must set up first.
 name: publish
 
 on:
   workflow_dispatch:
     inputs:
       commit:
-        description: The release's commit, as docs/reference/earlier-releases.md lists it
+        description: The release's commit, as docs/guides/upgrade.md lists it
         required: true
 
 permissions: {}
