@@ -1,5 +1,5 @@
 """
-The encoding of messages, protocol version 1.
+The encoding of Raft messages.
 
 A message is a fixed part, then the records of its entries, then its snapshot
 if it has one, then its context; see docs/internals/protocol.md.

@@ -7,9 +7,38 @@ How a leader answers requests for the read index (thesis, section 6.4).
 
 `kvdb.core.raft.readonly` has the two queues and the numbers.
 
-With `Config.minimal_read_quorum`, the member that sent a request counts toward that
-request's quorum, and heartbeats go to only as many voters as the quorum still lacks.
-docs/internals/reads.md explains why that is safe.
+A member is a I{witness} of a read if the leader knows that it was in the leader's term
+at some moment after the read began.  The leader is one, and so is a member that has
+echoed a later heartbeat.  With `Config.minimal_read_quorum`, so is the sender of the
+request, and heartbeats go to only as many voters as the quorum still lacks: the fastest
+since the last regular heartbeat, or all if a read is overdue.
+
+A read is safe once a majority of the voters are witnesses.  The proof needs no clock,
+only disks that keep what they have synced.  Let the leader's term be T, and let the
+read begin at time t:
+
+1. Terms never decrease, and are durable before a vote is sent or counted, also with
+   `--sync-interval`.  So no witness had voted in a term above T by t.
+2. Two majorities share a voter, so no term above T had a leader by t.  A transfer of
+   leadership is an election like any other.
+3. Every write that completed before t was thus committed in T or earlier.  The leader
+   takes the read index after t, and after a commit in T, so the index covers them all.
+   The writes of a later leader are concurrent with the read.
+
+Reads join a batch only before its first request is sent, so each attempt proves its
+sender's term for all of them.  A former leader forwards a request unchanged, and does
+not become a witness.  A context names the batch and the process, so a late reply
+matches no other read, even after a restart.
+
+Witnesses are a set, which is counted against the voters that the leader has when it
+answers.  A leader that is removed or demoted steps down, or no longer counts itself.
+Step 2 also holds if a candidate has another membership.  A leader appends a change only
+after it has applied the previous one, and nobody campaigns with a committed change
+still to apply, so a candidate is at most one change ahead.  One that is two behind
+lacks a committed entry, and cannot win.  The majorities before and after one change
+share a voter, and a joint membership needs a majority of both of its halves.
+
+The simulator's observer checks steps 2 and 3 for every reply.
 
 Rules:
 

@@ -2,7 +2,7 @@
 The state machine: applies committed commands, and serves records.
 
 The content of the engine, by the first byte of the key
-(docs/internals/store-format.md):
+(docs/internals/formats.md):
 
 =====================  ===========================================================
 ``k``                  `kvdb.core.store.keyspace`: current records

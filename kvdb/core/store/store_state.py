@@ -3,7 +3,7 @@ The engine record that describes the store as a whole: its format, its applied i
 and the counters that belong to no other kind of record.
 
 ======  ======================================================================
-``ms``  format version, then the numbers in docs/internals/store-format.md
+``ms``  format version, then the numbers in docs/internals/formats.md
 ======  ======================================================================
 """
 

@@ -8,7 +8,7 @@ removes segments that are no longer needed.
 Segments do not wait for the disk: a new one may be started and written to while those
 before it are being synced.  A crash may then lose the end of one segment and keep the
 beginning of the next.  To distinguish this from corruption, each batch records up to
-which place the log was durable, see docs/internals/log-format.md.
+which place the log was durable, see docs/internals/formats.md.
 
 Rules:
 

@@ -5,7 +5,7 @@ The durable Raft log: entries and hard state, in a journal of segment files.
 
     <directory>/lock                     held while the log is open
     <directory>/reserve                  space to free when the disk is full
-    <directory>/log-0000000000000001     segments, see docs/internals/log-format.md
+    <directory>/log-0000000000000001     segments, see docs/internals/formats.md
     <directory>/log-0000000000000002
     <directory>/spare.new                the next segment's file, allocated in advance
 

@@ -16,7 +16,11 @@ from kvdb.core.store.store import Store
 from kvdb.core.store.store_state import StoreFormatError
 from tests.support.entries import bootstrap
 
-PAGE = Path(__file__).parents[3] / "docs" / "internals" / "store-format.md"
+PAGE = Path(__file__).parents[3] / "docs" / "internals" / "formats.md"
+
+
+def section(heading: str) -> str:
+    return PAGE.read_text().split(f"# {heading}\n")[1].split("\n#")[0]
 
 
 def test_a_pair_is_of_one_kind() -> None:
@@ -35,7 +39,7 @@ def test_the_owner_describes_its_pairs(kind: object) -> None:
 
 def test_the_manual_has_the_same_kinds() -> None:
     """And says the same of what a new cluster takes over."""
-    table = re.findall(r"^\| `([a-z]+)`[^|]*\|[^|]*\| (\w+)", PAGE.read_text(), re.M)
+    table = re.findall(r"^\| `([a-z]+)`[^|]*\|[^|]*\| (\w+)", section("Engine"), re.M)
     described = {prefix.encode(): word for prefix, word in table}
     assert described == {
         kind.prefix: "no" if kind.taken_over is None else "yes" for kind in KINDS
@@ -43,7 +47,7 @@ def test_the_manual_has_the_same_kinds() -> None:
 
 
 def test_the_manual_lists_every_command_in_order() -> None:
-    rows = re.findall(r"^\| (\d+) \| ([A-Z_]+) \|", PAGE.read_text(), re.M)
+    rows = re.findall(r"^\| (\d+) \| ([A-Z_]+) \|", section("Commands"), re.M)
     assert rows == [(str(kind.value), kind.name) for kind in sorted(CommandType)]
 
 

@@ -201,7 +201,7 @@ def test_unknown_file_in_the_log_directory(member: Path) -> None:
 
 
 def test_every_documented_file_belongs_in_the_log_directory(member: Path) -> None:
-    page = (ROOT / "docs/internals/log-format.md").read_text()
+    page = (ROOT / "docs/internals/formats.md").read_text().split("# Log directory")[1]
     table = page.split("| name | content |")[1].split("\n\n")[0]
     names = re.findall(r"^\| `(?!log-)([\w.-]+)` \|", table, re.MULTILINE)
     assert "HELD_BACK" in names
@@ -511,7 +511,7 @@ def test_log_and_store_of_two_members(tmp_path: Path, member: Path) -> None:
 
 
 def state(*, index: int = 1, cluster: int = CLUSTER_ID) -> bytes:
-    """The state record of a store, see docs/internals/store-format.md."""
+    """The state record of a store, see docs/internals/formats.md."""
     numbers = (index, 1, cluster, 0, 0, 0, 0, 0, 0)
     return b"\0\1" + b"".join(one.to_bytes(8, "big") for one in numbers)
 

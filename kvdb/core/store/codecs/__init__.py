@@ -1,6 +1,6 @@
 """
 The bytes of commands in log entries, and of records in the engine
-(docs/internals/store-format.md).
+(docs/internals/formats.md).
 
 ::
 

@@ -8,7 +8,7 @@ each preceded by its length (4 bytes, big-endian).  A command is (big-endian)::
      8  8  sequence     identifies the proposal within the session
     16  8  time         milliseconds since 1970, by the proposer's clock
     24  1  operation
-    25  n  its arguments, see docs/internals/store-format.md
+    25  n  its arguments, see docs/internals/formats.md
 
 If the command has a permit, `CommandType.PERMIT` and the permit precede its operation.
 

@@ -1,5 +1,5 @@
 """
-The encoding of records in the engine (docs/internals/store-format.md).
+The encoding of records in the engine (docs/internals/formats.md).
 
 Rules: the meaning of encoded bytes never changes; numbers are big-endian.
 """

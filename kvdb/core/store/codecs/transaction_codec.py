@@ -1,5 +1,5 @@
 """
-The encoding of transactions in log entries (docs/internals/store-format.md).
+The encoding of transactions in log entries (docs/internals/formats.md).
 
 Rules: the meaning of encoded bytes never changes; lengths are checked before they are
 used.
