@@ -19,7 +19,7 @@ from tests.support.console_docs import Shell, Step, steps_of
 from tests.support.processes import until
 
 BACKUP = "docs/guides/backup.md"
-RESTORE = "docs/guides/restore-by-hand.md"
+RESTORE = "docs/guides/run-by-hand.md"
 REFERENCE = "docs/reference/backups.md"
 RETIRED = "kvdb-machine-0123456789abcdef"
 
@@ -107,4 +107,4 @@ def test_backup_restore_and_recovery(tmp_path: Path, shell: Shell) -> None:
 def test_checking_a_disk(tmp_path: Path) -> None:
     # With so long a tick, every disk passes.
     shell = Shell(tmp_path, {"/var/lib/kvdb": ". --seconds 1 --tick 60000"})
-    shell.type(steps_of("docs/guides/slow-machines.md", "Slow disks"))
+    shell.type(steps_of("docs/guides/size.md", "Slow disks"))

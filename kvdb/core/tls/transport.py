@@ -4,6 +4,10 @@ Dialling and accepting TLS connections.
 `Server` and `SecuredEndpoint` add TLS to another protocol, with the `Reloadable` files
 that are valid when a connection is made.  Their connections are `Secured` ones.
 
+A member signs once for each new connection, in the reactor's thread.  By `openssl
+speed` at 2 GHz, that takes 0.04 ms with P-256, 1.3 ms with RSA-2048 and 7 ms with
+RSA-4096, which is why the manual recommends P-256.
+
 Rules:
 
 * The time for a handshake is bounded.  The handshakes of one port share a lane

@@ -1,4 +1,9 @@
-"""The files of the dashboard, as they are served."""
+"""
+The files of the dashboard, as they are served.
+
+A stored key or value must not run as a script in the dashboard's origin, so the Content
+Security Policy allows only the member's own files, and no script may insert HTML.
+"""
 
 from __future__ import annotations
 

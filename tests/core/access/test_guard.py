@@ -1,4 +1,9 @@
-"""Authentication: credentials are checked once, cached, and rate-limited on failure."""
+"""
+Authentication: credentials are checked once, cached, and rate-limited on failure.
+
+The attacks are guessing secrets, finding out which user names exist, and forging a
+token.
+"""
 
 from __future__ import annotations
 
