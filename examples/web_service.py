@@ -1,10 +1,18 @@
 """
 A FastAPI service that takes its settings, a rate limit and a scheduled job from kvdb,
-and keeps serving while kvdb is down.  `docs/guides/web-service.md` walks through it.
+and keeps serving while kvdb is down.  `test_web_service.py` tests it.
 
 Install `fastapi` and `uvicorn`, start kvdb with `make run`, and run::
 
+    export KVDB_ENDPOINTS=127.0.0.1:12380,127.0.0.1:22380,127.0.0.1:32380
     uvicorn --app-dir examples web_service:app
+
+In another terminal, change a setting, and see it arrive::
+
+    kvdbctl put /shop/settings/is_open true
+    curl http://127.0.0.1:8000/
+
+On a cluster with authentication, set `KVDB_PROFILE` instead of the endpoints.
 """
 
 import asyncio
@@ -58,7 +66,14 @@ def parse(values: Mapping[str, bytes]) -> Settings:
 
 
 class LiveSettings:
-    """Follows the settings.  `now` has the newest ones that were valid as a whole."""
+    """
+    Follows the settings.  `now` has the newest ones that were valid as a whole, so one
+    bad key holds up all other changes.  Change related keys in one transaction.
+
+    A new process refuses to start on invalid settings, since with defaults it would
+    silently differ from the others.  So mend a bad edit before you restart or deploy.
+    In an outage it starts from one member's data, and fails if no member responds.
+    """
 
     now: Settings
 
@@ -82,7 +97,17 @@ class LiveSettings:
 
 
 class RateLimit:
-    """Counts requests in the whole fleet, or in this process alone while kvdb fails."""
+    """
+    Counts requests in the whole fleet, or in this process alone while kvdb fails.
+
+    That suits a limit which shares capacity.  If yours guards logins or money, refuse
+    the requests that cannot be counted, or whoever overloads kvdb lifts the limit.
+    Alert if the logged error repeats: a wrong role disables the shared limit too.
+
+    Each counted request is a replicated write and a revision, which shortens the
+    history of all keys.  Each caller's counter is a lease.  The minute is part of the
+    key because a `ttl` is only a minimum, so the processes' clocks must roughly agree.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -125,6 +150,11 @@ async def every(
     """
     Until `stop` is set, run `job` at most once in each period in the whole fleet.  It
     gets the start of its period, in seconds since 1970.
+
+    A period is skipped if no process is free or can write at its start, if the response
+    to its claim is lost, or if the job fails.  For work that must happen, use a queue.
+    A job that outlasts its period can overlap with the next one in another process, and
+    restoring a backup forgets the later claims.
     """
     while not stop.is_set():
         start = (int(time.time()) // seconds + 1) * seconds
@@ -180,6 +210,7 @@ async def admitted(request: Request) -> Settings:
     """Apply the rate limit, and return the settings for the whole of this request."""
     settings: Settings = request.app.state.settings.now
     limit: RateLimit = request.app.state.limit
+    # Behind a proxy, give uvicorn `--forwarded-allow-ips`, or count by the user.
     caller = request.client.host if request.client else "unknown"
     if not await limit.allows(caller, settings.requests_per_minute):
         raise HTTPException(429, "too many requests in this minute")
@@ -194,7 +225,10 @@ async def home(settings: Annotated[Settings, Depends(admitted)]) -> dict[str, ob
 
 @app.get("/health")
 async def health(request: Request) -> dict[str, bool]:
-    """Respond with 200 whatever kvdb does, because a restart would not mend kvdb."""
+    """
+    Respond with 200 whatever kvdb does, or an orchestrator would restart the whole
+    fleet just when no process can start.  Alert on the fields instead.
+    """
     settings: LiveSettings = request.app.state.settings
     return {
         "settings_are_valid": settings.is_valid,

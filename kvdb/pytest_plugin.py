@@ -1,5 +1,5 @@
 """
-The pytest plugin: fixtures with real members.  See docs/guides/testing-with-pytest.md.
+The pytest plugin: fixtures with real members.  See docs/guides/embedding.md.
 
 Rule: pytest loads this module in every project that has kvdb installed, so the module
 imports the rest of kvdb only when a test requests a fixture.

@@ -80,10 +80,9 @@ class Settings(ProcessLocal):
         """
         Create a client.  No connection is opened until the first call.
 
-        @param endpoints: `http://HOST:PORT` of some or all members: a list, or text
-            with commas between them.  Without them, the client reads the variables and
-            the profile of `kvdbctl` for endpoints, TLS, credentials and the timeout.
-            The default is `http://127.0.0.1:12380`.
+        @param endpoints: the members' URLs, as a list or separated by commas.  Without
+            them, the client reads the variables and the profile of `kvdbctl`, or uses
+            `http://127.0.0.1:12380`.
         @param profile: a profile file, or a directory that holds `profile.toml`.  Other
             arguments take precedence over it.  If `KVDB_ENDPOINTS` has other endpoints,
             the profile takes precedence over the variables.
@@ -94,12 +93,10 @@ class Settings(ProcessLocal):
             is tried as well.
         @param token: sent as `Authorization: Bearer`.
         @param user: with `password`, sent as `Authorization: Basic`.
-        @param spread: choose at random among the endpoints, and among the addresses of
-            a name, and return to the chosen endpoint after a failure; False to use them
-            in the given order.
-        @param identity: names this process to whoever asks who holds one of its locks
-            or jobs; by default, its host and process id.  Without `endpoints`,
-            `KVDB_IDENTITY` comes before that.  Either may be empty.
+        @param spread: False to use the endpoints in order, instead of choosing at
+            random.
+        @param identity: names this process in its locks and jobs, and may be empty; by
+            default, `KVDB_IDENTITY` (without `endpoints`), or its host and process id.
         @raise TypeError, ValueError: an argument is invalid; the message says which.
         """
         if identity is None and endpoints is None:

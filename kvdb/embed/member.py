@@ -46,8 +46,7 @@ def start(
     """
     Start a member in a child process, and return when it can serve reads and writes.
 
-    In an asyncio task, this function returns at once so as not to block the event loop,
-    and `async with` or `await` on its result does the waiting.
+    In an asyncio task it returns at once, and `async with` or `await` waits.
 
     @param data_dir: the directory for the member's data; it is created if necessary.
     @param wait: False to return as soon as the member has opened its data and ports,

@@ -14,8 +14,8 @@ class Exit(NamedTuple):
     The end of an embedded member.
 
     @ivar reason: why the member ended, for people.
-    @ivar is_final: whether the member was removed from its cluster or its data has
-        diverged, so that it cannot start on its data directory again.
+    @ivar is_final: whether the member was removed or has diverged, and so cannot start
+        on its data again.
     """
 
     reason: str

@@ -1,5 +1,5 @@
 """
-Real members for the tests of applications.  See docs/guides/testing-with-pytest.md.
+Real members for the tests of applications.  See docs/guides/embedding.md.
 
 ::
 

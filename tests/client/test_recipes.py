@@ -7,17 +7,20 @@ import re
 import signal
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
-from kvdb.client import LeaseLost
+from kvdb.client import Forbidden, LeaseLost
 from kvdb.client.aio.testing import FakeCluster as AsyncCluster
 from kvdb.client.sync.testing import FakeCluster
 from tests.support import ROOT
 from tests.support.pages import IN_MEMORY, PROGRAMS, python_blocks, section
+from tests.support.processes import PATIENCE
 
 *BLOCKING, ASYNCIO = python_blocks("recipes.md")
+CONNECT = BLOCKING[0]
 
 
 def run(blocks):
@@ -55,8 +58,7 @@ def test_the_types_are_correct(tmp_path: Path) -> None:
     assert checked.returncode == 0, checked.stdout.decode()
 
 
-def test_the_blocking_examples(cluster, capsys, monkeypatch):
-    monkeypatch.setattr("time.time", lambda: 6000.0)
+def test_the_blocking_examples(cluster, capsys):
     names = run(BLOCKING)
     client = names["client"]
     assert names["address"] == "db1:5432"
@@ -64,12 +66,6 @@ def test_the_blocking_examples(cluster, capsys, monkeypatch):
     assert "['host', 'port'] changed" in printed
     assert "sending to ada@example.com" in printed
     assert "/services/web/2 has crashed" in printed
-    assert [names["is_allowed"]("ann") for _ in range(100)][-2:] == [True, False]
-    client.counter("/rate/100/bob").add(99)  # as other processes would
-    assert [names["is_allowed"]("bob") for _ in range(2)] == [True, False]
-    client.put("/rate/100/ann", "500")  # which never expires
-    monkeypatch.setattr("time.time", lambda: 6060.0)
-    assert names["is_allowed"]("ann")
     assert names["invoices"].count() == 0
     assert names["dead_letters"].claim(timeout=0).value == b"not a number"
     assert "gave up on not a number" in printed
@@ -85,34 +81,8 @@ def test_the_asyncio_example(monkeypatch, capsys):
     assert capsys.readouterr().out == "writing a report as pdf\n"
 
 
-@pytest.mark.parametrize("fault", ["stop", "freeze"])
-def test_the_rate_limiter_lets_requests_pass_in_an_outage(
-    cluster, fault, monkeypatch, caplog
-):
-    monkeypatch.setattr("time.monotonic", cluster.reactor.seconds)
-    names = run(python_blocks("recipes.md", "Leader election", "A rate limiter"))
-    for member in cluster.members.values():
-        getattr(member, fault)()
-    for _ in range(30):
-        begun = cluster.reactor.seconds()
-        assert names["is_allowed"]("bob")
-        assert cluster.reactor.seconds() - begun < 0.5
-        cluster.advance(1)
-    assert caplog.text.count("without a shared rate limit") == 1
-
-
-def test_a_timeout_does_not_lift_the_rate_limit(cluster, monkeypatch):
-    monkeypatch.setattr("time.monotonic", cluster.reactor.seconds)
-    monkeypatch.setattr("time.time", lambda: 6000.0)
-    names = run(python_blocks("recipes.md", "Leader election", "A rate limiter"))
-    for member in cluster.members.values():
-        member.freeze()
-    assert sum(names["is_allowed"]("bob") for _ in range(300)) == 100
-    assert names["is_allowed"]("eve")
-
-
 def test_fencing_stops_the_write_of_a_former_holder(cluster, monkeypatch):
-    names = run(python_blocks("recipes.md", "Leader election", "A lock with fencing"))
+    names = run([CONNECT, *python_blocks("recipes.md", "A lock with fencing")])
     client = names["client"]
     send = client.txn
 
@@ -146,7 +116,7 @@ def test_a_blocking_leader_outlasts_an_outage_and_its_own_failure(cluster):
 def test_the_worker_outlasts_outages_and_stops_cleanly(cluster, monkeypatch, caplog):
     handlers = {}
     monkeypatch.setattr("signal.signal", handlers.__setitem__)
-    names = run(python_blocks("recipes.md", "Leader election"))
+    names = run([CONNECT])
     client, later = names["client"], cluster.reactor.callLater
     [worker] = [block for block in BLOCKING if "def run_worker" in block]
     exec(worker, names)
@@ -183,6 +153,46 @@ def test_the_worker_outlasts_outages_and_stops_cleanly(cluster, monkeypatch, cap
 
 
 @pytest.mark.slow
+def test_each_recipe_needs_the_permission_that_the_page_names(kvdb_member):
+    def ctl(*words):
+        command = [Path(sys.executable).with_name("kvdbctl"), *words]
+        command += ["--endpoints", kvdb_member.url]
+        return subprocess.check_output(command, text=True).strip()
+
+    passwords = {}
+    for name in ("read", "write", "readwrite"):
+        ctl("role", "add", name)
+        ctl("role", "grant", name, name, "/app/")
+        passwords[name] = ctl("user", "add", name, "--role", name, "--generate")
+    ctl("user", "add", "root", "--role", "root", "--generate")
+    ctl("auth", "enable")
+
+    def enter(recipe):
+        with recipe:
+            pass
+
+    reading = [
+        lambda client: enter(client.watched_mapping("/app/")),
+        lambda client: client.owner("/app"),
+    ]
+    writing = [
+        lambda client: enter(client.lock("/app")),
+        lambda client: enter(client.semaphore("/app", 2)),
+        lambda client: client.lead("/app", lambda _: None),
+        lambda client: client.queue("/app").put("job"),
+        lambda client: enter(client.queue("/app").claim(timeout=0)),
+        lambda client: enter(client.registration("/app/web/1", "")),
+        lambda client: client.counter("/app/counters/1").add(),
+    ]
+    allowed = {"read": reading, "write": [], "readwrite": reading + writing}
+    for name, password in passwords.items():
+        client = kvdb_member.client(user=name, password=password, timeout=PATIENCE)
+        for use in reading + writing:
+            with nullcontext() if use in allowed[name] else pytest.raises(Forbidden):
+                use(client)
+
+
+@pytest.mark.slow
 def test_the_examples_that_begin_in_a_shell(kvdb_member, tmp_path, monkeypatch):
     for name in ("KV", "KVDB_ENDPOINTS"):
         monkeypatch.setenv(name, kvdb_member.url)
@@ -191,7 +201,7 @@ def test_the_examples_that_begin_in_a_shell(kvdb_member, tmp_path, monkeypatch):
     def sh(script):
         return subprocess.check_output(["sh", "-c", script], cwd=tmp_path, text=True)
 
-    place = "export-and-import.md", "Keep configuration in git"
+    place = "kvdbctl.md", "Keep configuration in git"
     write, _, load = re.findall(r"^\$ (.*)", section(*place), re.MULTILINE)
     sh(f"{write} && {load}")
     names = run(python_blocks(*place))

@@ -88,7 +88,7 @@ def member_of(pid):
 def test_django_under_gunicorn(tmp_path):
     pytest.importorskip("django")
     pytest.importorskip("gunicorn")
-    config, views, _ = python_blocks(PAGE, "Django under gunicorn")
+    config, views = python_blocks(PAGE, "Django under gunicorn")
     (tmp_path / "gunicorn.conf.py").write_text(config)
     (tmp_path / "views.py").write_text(views)
     (tmp_path / "wsgi.py").write_text(WSGI)
@@ -134,10 +134,9 @@ def test_one_scheduler_among_several_workers(tmp_path):
 
 
 def test_twisted(tmp_path):
-    [code] = python_blocks(PAGE, "Twisted")
-    (tmp_path / "app.tac").write_text(code)
+    shutil.copy(ROOT / "examples/embedded.tac", tmp_path)
     twistd = "from twisted.scripts.twistd import run; run()"
-    with application(tmp_path, "-c", twistd, "-ny", "app.tac") as process:
+    with application(tmp_path, "-c", twistd, "-ny", "embedded.tac") as process:
         url = after(process, "stored the greeting at ")
         assert ask("GET", f"{url}/greeting").body == b"hello"
         process.terminate()

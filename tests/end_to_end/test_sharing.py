@@ -182,7 +182,9 @@ def test_event_loops_in_several_threads(kvdb_member: Any) -> None:
 
 
 def test_the_cached_client_of_django_under_pytest(tmp_path: Path) -> None:
-    _, views, conftest = python_blocks("embedding.md", "Django under gunicorn")
+    _, views, conftest = python_blocks(
+        "embedding.md", "Django under gunicorn", "Your application's client"
+    )
     (tmp_path / "views.py").write_text(views)
     (tmp_path / "conftest.py").write_text(conftest)
     (tmp_path / "test_views.py").write_text(DJANGO_TESTS)

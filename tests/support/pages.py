@@ -17,7 +17,7 @@ PROGRAMS: Final = (
 """The sections of guides/python-client.md whose example is a complete program."""
 
 IN_MEMORY: Final = (
-    ("testing-with-pytest.md", "A cluster in memory"),
+    ("embedding.md", "A cluster in memory"),
     ("../reference/python-client.md", "Testing with asyncio"),
     ("../reference/python-client.md", "Testing with Twisted"),
 )
