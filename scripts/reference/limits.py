@@ -1,5 +1,5 @@
 """
-The tables of limits in docs/reference/: in limits.md, and beside commands and calls.
+The tables of limits in docs/reference/limits.md.
 
 The sentences are in limits.toml beside this module, whose head describes the format.
 Every figure in them comes from a constant.
@@ -30,6 +30,7 @@ class Row:
     beyond: str
     names: Sequence[str] = ()
     not_counted: str = ""
+    shown: bool = False
 
     @property
     def constants(self) -> list[str]:
@@ -95,8 +96,8 @@ def _as_code(names: Iterable[str]) -> str:
 
 
 def limits(section: str) -> str:
-    """Return a table of limits, with the names that the metric has."""
-    rows = sections()[section]
+    """Return the shown limits of a section, with their names in the metric."""
+    rows = [row for row in sections()[section] if row.shown]
     width = 4 if any(row.names for row in rows) else 3
     return _table(
         ["what", "limit", "beyond the limit", "name"][:width],

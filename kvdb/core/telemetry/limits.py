@@ -37,8 +37,8 @@ log = Logger(namespace="kvdb.limits")
 @unique
 class Limit(Enum):
     """
-    A limit of docs/reference/limits.md.  Its value says what a member does when the
-    limit is hit, for the log.
+    A limit of scripts/reference/limits.toml.  Its value says what a member does when
+    the limit is hit, for the log.
     """
 
     @property

@@ -71,9 +71,13 @@ def test_no_constant_stands_where_it_is_not_replaced_by_its_figure():
     assert [row.what for row in ROWS if re.search(r"{[\w.]+[:}]", row.what)] == []
 
 
-def test_each_row_is_in_the_reference():
-    pages = "".join(page.read_text() for page in ROOT.glob("docs/reference/*.md"))
-    assert [row.what for row in ROWS if f"| {row.what} |" not in pages] == []
+def test_the_reference_has_the_marked_rows_and_no_others():
+    page = (ROOT / "docs/reference/limits.md").read_text()
+    assert [row.what for row in ROWS if (f"| {row.what} |" in page) != row.shown] == []
+
+
+def test_the_constants_of_every_row_exist():
+    assert all(text(row.limit) and text(row.beyond) for row in ROWS)
 
 
 def test_each_name_is_reported_somewhere():
