@@ -34,6 +34,9 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 `report`               tables, JSON, Markdown
 ======================  =========================================================
 
+A store or cell whose programs are missing is skipped, which fails a run with
+`--baseline`. docs/reference/performance.md lists the programs.
+
 Rules:
 
 * All processes listen on 127.0.0.1 only.

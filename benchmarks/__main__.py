@@ -108,7 +108,7 @@ PRESETS: Final[dict[str, dict[str, object]]] = {
         "systems": tuple(SYSTEMS),
     },
 }
-"""The settings that `--preset` selects; see docs/internals/benchmarks.md."""
+"""The settings that `--preset` selects."""
 
 QUICK: Final[dict[str, object]] = {
     "rounds": 1,

@@ -9,6 +9,11 @@ The suites that compare kvdb's rates with etcd's for docs/reference/performance.
 * B{http} sends the puts and gets of the suite tls as kvdb's Python client does, with a
   token.  etcd gets them over gRPC, its faster API, with a token too.
 * B{renewals} renews leases on the leader as fast as it responds.
+
+One cluster of each store runs for a whole table, and every key is first written 16
+times.  New clusters would flatter kvdb, whose rates are about a tenth lower after those
+writes, whereas etcd's hardly change.  In the suite tls, 32 callers share eight clients,
+and a page is 500 keys from a random key on.
 """
 
 from __future__ import annotations

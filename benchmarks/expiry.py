@@ -6,6 +6,11 @@ The suite expiry: what keys with a TTL cost, and whether they delay a lock.
   holder that has died.  It runs only over kvdb's HTTP API, which has puts with a TTL.
 
 Each measurement gets a new cluster, without TLS or accounts.
+
+A rate is the median of three rounds of 5 s, after a warm-up.  The burst runs once, and
+counts from when its first key is due until no lease is left.  It fails if the members
+take fewer than 2,000 puts a second, because its keys would be due before all are
+written.
 """
 
 from __future__ import annotations

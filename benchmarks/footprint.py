@@ -1,5 +1,13 @@
 """
 The suite memory: the members' memory after many keys have been written once each.
+
+Memory is read directly after the load, so it is not that of an idle member.  The kernel
+can reclaim the file that etcd maps, so a second figure leaves mapped files out.
+
+The allowances in docs/guides/size.md come from no suite.  They are the growth of one
+member's anonymous memory with 1,000 to 32,000 connections, watches or leases, divided
+by their number.  That of a waiting read is from `tracemalloc`, and those of deletions
+and transactions are peaks.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ A round measures each system once at each point, one directly after the other, s
 changes of the machine affect all systems alike.  Medians are over rounds.  A ratio is
 the quotient of two medians, so that a reader can check it against the printed rates;
 the ratios within single rounds show how far it can be trusted.
+
+The systems take turns to go first.  A measurement with a failed request is left out of
+the median, and listed in the report.  Only one with `unexpected EOF`, with which etcd's
+Go client fails an occasional page of either store, is repeated.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""The private attributes of Twisted that kvdb uses are listed, and still exist."""
+"""
+The private attributes of Twisted that kvdb uses are listed, and still exist.
+
+Twisted may change them without notice, so pyproject.toml has an upper bound on it.  The
+client's distribution has none.
+"""
 
 import ast
 import functools
@@ -10,15 +15,66 @@ import pytest
 
 from tests.support import ROOT
 
-PAGE = (ROOT / "docs/internals/dependencies.md").read_text()
-ROWS = re.findall(
-    r"^\| `(twisted\.[\w.]+)` \| (.*?) \| `([\w/.]+)`", PAGE, re.MULTILINE
-)
-LISTED = [
-    (owner, name, path)
-    for owner, names, path in ROWS
-    for name in re.findall(r"`(\w+)`", names)
+USES = [
+    # For sending at once if nothing is buffered.
+    (
+        "twisted.internet.tcp.Connection",
+        "common/immediate_write.py",
+        ["_tempDataBuffer", "_writeDisconnected", "_aborting"],
+    ),
+    # For freeing the buffers of a closed connection.
+    (
+        "twisted.internet.tcp.Server",
+        "api/http/port.py",
+        ["_tempDataBuffer", "_tempDataLen"],
+    ),
+    # For returning to the fast path, noticing pipelined requests, telling a stream from
+    # a whole response, and admitting a body before `100 Continue`.
+    (
+        "twisted.web.http.HTTPChannel",
+        "api/http/connection.py",
+        [
+            "_buffer",
+            "_dataBuffer",
+            "_receivedHeaderSize",
+            "_requestProducer",
+            "_send100Continue",
+            "_transferDecoder",
+        ],
+    ),
+    # For noticing the trailers of a chunked body.
+    (
+        "twisted.web.http._ChunkedTransferDecoder",
+        "api/http/connection.py",
+        ["_trailerHeaders"],
+    ),
+    # For refusing a request before its body has arrived.
+    (
+        "twisted.web.http.HTTPChannel",
+        "api/http/bounded_request.py",
+        ["_command", "_path", "_version"],
+    ),
+    # For not responding to a client that has gone.
+    ("twisted.web.server.Request", "api/http/bounded_request.py", ["_disconnected"]),
+    # For less work around each event and immediate call.
+    (
+        "twisted.internet.epollreactor.EPollReactor",
+        "server/reactor.py",
+        [
+            "_selectables",
+            "_poller",
+            "_POLL_IN",
+            "_doReadOrWrite",
+            "_disconnectSelectable",
+            "_pendingTimedCalls",
+            "_newTimedCalls",
+            "_justStopped",
+        ],
+    ),
 ]
+"""Each class of Twisted, a file below kvdb/, and the attributes that it uses."""
+
+LISTED = [(owner, name, path) for owner, path, names in USES for name in names]
 
 
 @functools.cache

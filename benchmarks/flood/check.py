@@ -7,6 +7,21 @@ Measures one cell of the flood check, on a new cluster with TLS and accounts.
     sessions (another Go process) --+--> proxy, if any --> three members
     locks (this process)          --+
 
+A cell has these steps.  Its requests have a timeout of 10 s, and are not retried.
+
+1. The bystanders, six sessions of etcd's Go client and six Python locks, take leases of
+   10 s.  The Python client is that of the checkout, also with `--installation`.
+2. A closed loop doubles its callers, and the best number measures the capacity.
+3. An open loop offers half the capacity for 5 s, of which nothing may fail.
+4. It offers `--factor` times the capacity for `--seconds`, and abandons its requests.
+5. Probes send puts and gets until three seconds in a row are normal: all probes succeed
+   within twice their longest time on the idle cluster, plus 0.3 s.
+
+The check needs two CPUs, Go with etcd's client, nginx with its module `stream`,
+HAProxy, strace, and a `ulimit -Hn` of 16,384.  A failed cell leaves its logs in
+`--logs`.  Cells with grants can fail at times, because the ends of expired leases
+bypass the write window.
+
 Rules:
 
 * The members share one CPU, and everything else runs on the others, as in `suite`.

@@ -1,6 +1,11 @@
 """
 Measure what many callers with responses of about 1 MB do to members with `--memory 256`
 and to a bystander.  Exit with status 1 if a row could not be measured.
+
+The loads are gets of 1 MB over gRPC (`gets`) and JSON (`json`), reads of /_/history
+(`history`), RangeStream (`streams`), and gets whose callers hang up without reading
+(`hangups`).  The bystander renews a lease and reads a page of 200 kB.  A time near the
+duration of the run means that it waited until the load stopped.
 """
 
 from __future__ import annotations

@@ -4,6 +4,19 @@ Runs the suite flood.
 Each flood gets a new cluster and two processes of the Go client: one floods, and the
 other holds the bystanders' sessions.
 
+A flood has these steps, without TLS:
+
+1. Twenty bystanders open sessions of 5 to 10 s.
+2. A closed loop of 256 callers measures the capacity in puts of 1,000 bytes.
+3. An open loop offers a multiple of it.  A put has a deadline of 1 s, and is not
+   retried.  The first 2 s do not count, because the queues begin empty.
+4. The loop goes on at half the capacity until three seconds in a row are normal: 99% of
+   their puts succeed, and 90% within 0.3 s.
+
+One CPU of load cannot reliably overwhelm etcd, so its members are stopped with SIGSTOP
+for a part of every 20 ms (`--flood-etcd-percent`).  The capacities therefore do not
+compare the stores' speed.  Over HTTP, the client needs a `ulimit -Hn` of 16,384.
+
 Rules:
 
 * The members share one CPU, and the clients run on the others.  Otherwise a flood would

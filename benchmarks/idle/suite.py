@@ -3,6 +3,11 @@ Measures idle fleets, each on a new cluster.
 
 Every client has a registration, a watch and a place in one election.  One more fleet
 runs with TLS and a narrow role, and its Python form must recover from a freeze.
+
+Clients and members share the CPUs here, so a fleet of 200 can lose registrations in the
+freeze.  For the manual's largest fleets, the members had one CPU and the clients
+another, and a run counted only if the clients' event loops were less than a third of
+the TTL late.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """
 Compares the start of one member of kvdb with that of etcd, which has the same keys.
+
+etcd is loaded for at most 20 minutes, and kvdb then gets as many keys.  Memory is read
+after a count, because kvdb reads its keys only then.
 """
 
 from __future__ import annotations

@@ -1,6 +1,12 @@
 """
 Measures every step at a tenth of `--large-keys` and at the whole, on three members with
 TLS and accounts.  In its table, each size stands in the place of a system.
+
+The members begin with hard links to one store, so they share the page cache, and a
+machine with little memory waits longer for its disk.  The suite needs free space for
+five copies of the store, and over an hour.  The time of the rewrite includes the 12 s
+in which the suite sees that it has ended.  The manual's figures from the deletion on
+come from a run of those steps alone, without continuous backup.
 """
 
 from __future__ import annotations

@@ -1,6 +1,11 @@
 """
 The requests of the suite slow, and the gRPC client that sends them to one cluster.
 
+Each member gets a put, a linearizable get and a renewal each second.  With limited
+bandwidth, they also take turns to get a put of 1 MB every 10 s.  A request fails if it
+gets an error, finds its lease expired, or takes over 15 s, which exceeds both stores'
+own limits.
+
 Rules: requests start on a fixed schedule, whether or not earlier ones have ended, so
 that every store gets the same requests.  No request is retried.
 """

@@ -5,6 +5,10 @@ The load leaves the CPUs mostly idle, so a batch of clusters is measured at the 
 time.  Starting a cluster does keep the CPUs busy, so all clusters of a batch start
 before any of them is slowed down and measured.  A cell that compares latencies is a
 batch of its own, whose clusters take turns.
+
+Each new Raft term counts as an election.  A measurement is invalid if the relay itself
+stalls for half a second, so the cell `zones` in particular needs an idle machine.
+strace needs the permission to trace processes, which some systems give only to root.
 """
 
 from __future__ import annotations

@@ -12,6 +12,11 @@ How long work shares the reactor with everything else.  There are three ways to 
 
 `Turns` holds the lanes in which clients are served.
 
+For a client's request, `await turns.turn()` between slices.  Give the member's own work
+a `Lane` if it must keep up.  Count the items that a slice examines, including those
+that it skips.  Do not pause with `callLater(0)`, which is only for gathering what
+arrives in one turn, or for leaving a caller that must not be re-entered.
+
 Rules:
 
 * A turn lasts no longer than the times of its lanes, plus one slice of work in each.

@@ -20,6 +20,10 @@ class ReactorWithoutWaker(AsyncioSelectorReactor):
 
 @pytest.mark.parametrize("step", [-3600, 3600])
 def test_timers_ignore_the_time_of_day(step):
+    """
+    The Python client learns of a lost lease in time even if the time of day is changed.
+    """
+
     async def story():
         shift = 0
         reactor = ReactorWithoutWaker(asyncio.get_running_loop())

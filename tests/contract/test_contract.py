@@ -343,6 +343,10 @@ def test_a_change_of_members_honors_a_revocation_during_its_barrier(target, stat
 @pytest.mark.slow
 @for_paths(lambda path: path.kind is not STALE)
 def test_a_lagging_member_answers_like_a_current_one(path, start):
+    """
+    A member that lags behind gives the same responses as the leader over HTTP, gRPC and
+    JSON, and refuses a user whose permission has been revoked.
+    """
     for access in ACCESS:
         current, lagging = start(access), start(access)
         current.database.apply(*CHANGES)

@@ -31,6 +31,7 @@ LOSSES = {
 
 @pytest.mark.parametrize("lose", LOSSES.values(), ids=LOSSES)
 def test_a_member_stops_acknowledging_when_its_files_are_gone(tmp_path, lose):
+    """A member whose files are deleted while it runs stops acknowledging writes."""
     with local_cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[1]
         assert node.put("k", b"the last copy").status == 204
@@ -43,6 +44,10 @@ def test_a_member_stops_acknowledging_when_its_files_are_gone(tmp_path, lose):
 
 
 def test_a_member_with_a_corrupt_block_sends_clients_away(tmp_path):
+    """
+    A corrupt block in a member's store never causes a wrong response.  A member that
+    finds a corrupt block refuses requests, so that clients move to the other members.
+    """
     with local_cluster(tmp_path, 3) as cluster:
         node = cluster.nodes[1]
         values = {f"k{number}": os.urandom(20_000) for number in range(20)}

@@ -86,6 +86,10 @@ def first(data, pattern):
 
 
 def test_each_disk_is_emptied_in_turn_under_a_writer(tmp_path):
+    """
+    With `--rejoin`, a member that has lost its data is replaced, and no write is lost.
+    Without a majority, its data is not touched.
+    """
     authority = Authority(tmp_path / "ca")
     pair = authority.issue("127.0.0.1")
     (tmp_path / "accounts.toml").write_text(render({"root": "apple"}))
@@ -386,6 +390,10 @@ def test_the_first_member_of_a_grown_cluster_rejoins(tmp_path, is_running):
 
 @pytest.mark.parametrize("options", [OPTIONS, OPTIONS[1:]], ids=["rejoin", "plain"])
 def test_a_member_that_has_seen_a_conflict_keeps_its_data(tmp_path, options):
+    """
+    A member that has seen the leader contradict its committed entries keeps its data
+    until you decide.
+    """
     with local_cluster(tmp_path, 3, *options) as cluster:
         *restored, survivor = cluster.nodes.values()
         wait_until_whole(cluster)

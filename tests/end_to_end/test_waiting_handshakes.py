@@ -124,6 +124,10 @@ def start_busy_calls(fleet, holders):
 
 @in_thread
 def test_watches_and_calls_take_no_connection_that_renewals_need(run_fleet):
+    """
+    A Python client that has reached a healthy member keeps its leases, however long new
+    connections wait.
+    """
     with run_fleet() as fleet:
         holders, leases = fleet.join(), []
         for number, one in enumerate(holders):

@@ -33,6 +33,10 @@ def check_enforced(client):
 
 
 def test_accounts_that_arrive_in_a_snapshot_are_enforced():
+    """
+    Fault in etcd (#14571, #14648, #13205): accounts that arrive in a snapshot do not
+    take effect.
+    """
     cluster, leader, follower = three()
     follower.put(b"a")
     cluster.isolate(follower.node.raft.node_id)
@@ -43,6 +47,9 @@ def test_accounts_that_arrive_in_a_snapshot_are_enforced():
 
 @pytest.mark.parametrize("flushed", [False, True])
 def test_accounts_are_enforced_from_the_first_request_after_a_restart(flushed):
+    """
+    Fault in etcd (#14409, #13946): accounts are not loaded at a start, or crash it.
+    """
     client = single()
     enable_accounts(client, "root")
     check_enforced(after_power_loss(client, flushed=flushed))
@@ -60,6 +67,10 @@ def test_accounts_are_enforced_from_the_first_request_after_a_restart(flushed):
     ],
 )
 def test_operations_need_their_rights_at_any_depth(operation, depth):
+    """
+    Fault in etcd (CVE-2026-33343, #21682, #21687): nested operations, `prev_kv` and
+    leases in transactions bypass permissions.
+    """
     client = single()
     client.call("LeaseGrant", ID=5, TTL=60)
     client.put(b"b", lease=5)
@@ -71,6 +82,9 @@ def test_operations_need_their_rights_at_any_depth(operation, depth):
 
 
 def test_the_keys_of_a_lease_are_listed_only_for_those_who_may_read_them():
+    """
+    Fault in etcd (#15815): `LeaseTimeToLive` lists keys that the user may not read.
+    """
     client = single()
     client.call("LeaseGrant", ID=5, TTL=60)
     client.put(b"a", lease=5)

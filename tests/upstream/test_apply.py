@@ -18,6 +18,9 @@ FUTURE = "mvcc: required revision is a future revision"
 
 
 def test_a_single_member_acknowledges_only_what_survives_a_power_loss():
+    """
+    Fault in etcd (#14370): a single member acknowledges a write before it is durable.
+    """
     client, expected = single(), {}
     for number in range(20):
         client.put(b"%d" % number)
@@ -27,6 +30,10 @@ def test_a_single_member_acknowledges_only_what_survives_a_power_loss():
 
 
 def test_an_entry_is_applied_once_wherever_the_store_was_last_flushed():
+    """
+    Fault in etcd (#13766, #11652, #11935, #14429): the applied index is not saved
+    atomically with the data, so a restart skips or repeats entries.
+    """
     for flushed_after in range(6):
         client = single()
         engine = client.cluster.machines[1].engines.current
@@ -49,7 +56,12 @@ def test_an_entry_is_applied_once_wherever_the_store_was_last_flushed():
 @pytest.mark.parametrize("flushed", [False, True])
 @pytest.mark.parametrize("swept", [False, True])
 def test_a_crash_during_compaction_does_not_lower_the_revision(swept, flushed):
-    """The newest revision is a deletion, of which a compaction may leave no trace."""
+    """
+    The newest revision is a deletion, of which a compaction may leave no trace.
+
+    Fault in etcd (#17780): after a crash during compaction the revision is lower than
+    before.
+    """
     client = single()
     client.put(b"a")
     newest = client.call("DeleteRange", key=b"a").header.revision
@@ -66,7 +78,12 @@ def test_a_crash_during_compaction_does_not_lower_the_revision(swept, flushed):
 def test_a_transaction_with_an_unreadable_revision_changes_no_member(
     revision, error, is_nested
 ):
-    """Only one member answers the read, but all must know that it fails."""
+    """
+    Only one member answers the read, but all must know that it fails.
+
+    Fault in etcd (#18667, #21432): a transaction that reads a compacted revision fails
+    on one member and writes on the others.
+    """
     cluster, leader, follower = three()
     leader.put(b"a")
     leader.call("Compact", revision=leader.put(b"a"))
@@ -81,6 +98,9 @@ def test_a_transaction_with_an_unreadable_revision_changes_no_member(
 
 
 def test_a_transaction_that_the_engine_interrupts_leaves_no_part(monkeypatch):
+    """
+    Fault in etcd (#18799): an error in the middle of a transaction leaves a part of it.
+    """
     engines = MemoryEngines()
     store = Store.open(engines)
     store.bootstrap(1, [Member(1, "http://127.0.0.1:1")])
@@ -102,7 +122,12 @@ def test_a_transaction_that_the_engine_interrupts_leaves_no_part(monkeypatch):
 
 
 def test_a_deleted_key_is_in_no_later_read_and_no_event_comes_twice():
-    """The writes are applied in one batch, and so are read from its buffer."""
+    """
+    The writes are applied in one batch, and so are read from its buffer.
+
+    Fault in etcd (#17230, #17247): a buffer of recent writes returns a deleted key, or
+    repeats an event.
+    """
     client = single()
     watch = client.watch(key=b"a")
     client.begin("Put", key=b"a")
@@ -114,6 +139,10 @@ def test_a_deleted_key_is_in_no_later_read_and_no_event_comes_twice():
 
 
 def test_the_alarm_nospace_refuses_nested_puts_and_allows_reads():
+    """
+    Fault in etcd (#22140, #14884): the space quota overlooks nested transactions, or
+    refuses read-only ones.
+    """
     client = single()
     client.put(b"a")
     client.call("Alarm", action="ACTIVATE", alarm="NOSPACE", memberID=1)
@@ -124,6 +153,7 @@ def test_the_alarm_nospace_refuses_nested_puts_and_allows_reads():
 
 
 def test_an_alarm_without_a_type_is_not_activated():
+    """Fault in etcd (#13084): an alarm without a type is activated."""
     client = single()
     client.call("Alarm", action="ACTIVATE", memberID=1)
     assert not client.call("Alarm", action="GET").alarms
@@ -131,6 +161,7 @@ def test_an_alarm_without_a_type_is_not_activated():
 
 
 def test_members_have_equal_hashes_however_far_they_have_swept():
+    """Fault in etcd (#16048): comparing hashes fails just after a compaction."""
     cluster, leader, follower = three()
     for _ in range(3):
         leader.put(b"a")
@@ -145,7 +176,12 @@ def test_members_have_equal_hashes_however_far_they_have_swept():
 
 
 def test_a_scan_survives_the_installation_of_a_snapshot(tmp_path):
-    """Hashes and long ranges scan in slices, while the engine may be replaced."""
+    """
+    Hashes and long ranges scan in slices, while the engine may be replaced.
+
+    Fault in etcd (#22637, #13501): a snapshot replaces the store while a hash or
+    another read is using it.
+    """
     stores = []
     for name in ("old", "new"):
         store = Store.open(RocksEngines(real_filesystem(), str(tmp_path / name)))

@@ -15,6 +15,9 @@ from tests.core.raft.group import Group
 
 
 def test_a_late_rejection_does_not_move_next_below_match():
+    """
+    Fault in etcd (raft #149): a follower's next index falls below its match index.
+    """
     group = Group(3)
     group.elect(1)
     group.propose(1, b"a", b"b")
@@ -35,6 +38,9 @@ def test_a_late_rejection_does_not_move_next_below_match():
 
 
 def test_a_follower_whose_whole_window_was_lost_catches_up():
+    """
+    Fault in etcd (#14633): replication stalls when a full window of appends is lost.
+    """
     group = Group(3, max_inflight_msgs=2)
     group.elect(1)
     group.isolate(3)
@@ -47,7 +53,12 @@ def test_a_follower_whose_whole_window_was_lost_catches_up():
 
 
 def test_an_unapplied_change_behind_a_long_log_prevents_any_campaign():
-    """The log is searched in pages, and a leadership transfer is no exception."""
+    """
+    The log is searched in pages, and a leadership transfer is no exception.
+
+    Fault in etcd (#7280, raft #32, raft #469): a member campaigns with a committed
+    membership change that it has not applied.
+    """
     group = Group(3)
     change = encode_conf_change(ConfChange(ConfChangeType.ADD_NODE, 4))
     entries = [Entry(1, index, data=bytes(600_000)) for index in range(2, 6)]

@@ -15,6 +15,10 @@ def renew(client, lease):
 
 @pytest.mark.parametrize(("is_revoked", "ttl"), [(False, 60), (True, 0)])
 def test_a_lagging_member_renews_by_the_state_of_the_cluster(is_revoked, ttl):
+    """
+    Fault in etcd (#20616, #13932): a renewal succeeds for a revoked lease, or fails for
+    one just granted.
+    """
     cluster, leader, follower = three()
     if is_revoked:
         follower.call("LeaseGrant", ID=5, TTL=60)
@@ -32,6 +36,10 @@ def test_a_lagging_member_renews_by_the_state_of_the_cluster(is_revoked, ttl):
 
 
 def test_a_renewal_right_behind_a_revocation_fails():
+    """
+    Fault in etcd (#20616, #13932): a renewal succeeds for a revoked lease, or fails for
+    one just granted.
+    """
     _, leader, _ = three()
     leader.call("LeaseGrant", ID=5, TTL=60)
     leader.put(b"a", lease=5)
@@ -41,6 +49,10 @@ def test_a_renewal_right_behind_a_revocation_fails():
 
 
 def test_a_deposed_leader_ends_no_lease_that_its_successor_has_renewed():
+    """
+    Fault in etcd (#15247, #17425): a deposed leader revokes leases that were renewed
+    elsewhere.
+    """
     cluster, leader, follower = three()
     leader.call("LeaseGrant", ID=5, TTL=6)
     leader.put(b"a", lease=5)
@@ -55,6 +67,7 @@ def test_a_deposed_leader_ends_no_lease_that_its_successor_has_renewed():
 
 
 def test_an_isolated_leader_does_not_report_a_time_to_live():
+    """Fault in etcd (#17704): `LeaseTimeToLive` is answered across a leader change."""
     cluster, leader, _ = three()
     leader.call("LeaseGrant", ID=5, TTL=60)
     cluster.isolate(leader.node.raft.node_id)

@@ -26,7 +26,11 @@ def add_and_promote(client):
 
 
 def test_a_learner_that_never_started_is_not_promoted():
-    """The log is so short that a member without any of it is only slightly behind."""
+    """
+    The log is so short that a member without any of it is only slightly behind.
+
+    Fault in etcd (#15096): a learner that never started is promoted.
+    """
     cluster, leader, _ = three()
     learner = add(leader)
     cluster.run(3)
@@ -35,6 +39,7 @@ def test_a_learner_that_never_started_is_not_promoted():
 
 
 def test_a_new_peer_url_does_not_promote_a_learner():
+    """Fault in etcd (#21737): updating a learner's URL promotes it."""
     cluster, leader, _ = three()
     leader.call("MemberUpdate", ID=add(leader), peerURLs=[url(5)])
     cluster.settle()
@@ -44,6 +49,10 @@ def test_a_new_peer_url_does_not_promote_a_learner():
 
 @pytest.mark.parametrize("flushed", [False, True])
 def test_a_promotion_and_a_removal_survive_a_restart(flushed):
+    """
+    Fault in etcd (#19563, #20387, #20995, #13348): a promotion or a removal is missing
+    from one of two stores of members.
+    """
     cluster, leader, follower = three()
     add_and_promote(leader)
     [removed] = {1, 2, 3} - {one.node.raft.node_id for one in (leader, follower)}
@@ -58,6 +67,10 @@ def test_a_promotion_and_a_removal_survive_a_restart(flushed):
 
 
 def test_a_member_can_be_added_while_another_is_down():
+    """
+    Fault in etcd (#21669, #11640): the quorum check refuses a safe addition, or
+    misjudges a promotion.
+    """
     cluster, leader, follower = three()
     cluster.machines[follower.node.raft.node_id].stop()
     add_and_promote(leader)
@@ -65,6 +78,7 @@ def test_a_member_can_be_added_while_another_is_down():
 
 
 def test_the_member_list_of_a_lagging_member_is_linearizable():
+    """Fault in etcd (#11639): the member list comes from stale local data."""
     cluster, leader, follower = three()
     cluster.isolate(follower.node.raft.node_id)
     add(leader)

@@ -16,7 +16,12 @@ from tests.tools.offline.recovering import URL, change, recover
 @pytest.mark.parametrize("replica", [False, True])
 @pytest.mark.parametrize("commit", [2, 3])
 def test_no_other_voter_or_learner_remains(tmp_path, commit, replica):
-    """The addition of the learner is or is not known to be committed."""
+    """
+    The addition of the learner is or is not known to be committed.
+
+    Fault in etcd (#20339, #20896, #12288): `--force-new-cluster` leaves other members
+    or learners.
+    """
     added = change(3, ConfChangeType.ADD_LEARNER_NODE, 4, replica)
     old = make_member(
         tmp_path / "old", [Put(b"/a", b"")], applied=1, more=[added], commit=commit
@@ -27,6 +32,10 @@ def test_no_other_voter_or_learner_remains(tmp_path, commit, replica):
 
 
 def test_a_store_that_is_ahead_of_its_log_gives_a_member_that_can_start(tmp_path):
+    """
+    Fault in etcd (#22686): `--force-new-cluster` breaks a member whose store is ahead
+    of its log.
+    """
     old = make_member(tmp_path / "old", some_commands())
     whole = recover(real_disk(), str(old), str(tmp_path / "whole"), 1, URL, nothing)
     shorter = make_member(tmp_path / "shorter", some_commands(10))

@@ -9,6 +9,7 @@ from tests.upstream.members import single
 
 
 def test_metadata_need_not_be_utf_8():
+    """Fault in etcd (#13560): metadata that is not UTF-8 crashes the server."""
     stream = MemoryStream(
         [
             (b":method", b"POST"),
@@ -23,6 +24,9 @@ def test_metadata_need_not_be_utf_8():
 
 @pytest.mark.parametrize("field", ["sort_target", "sort_order"])
 def test_an_unknown_sort_option_is_refused(field):
+    """
+    Fault in etcd (#13555): a range with an unknown sort target crashes the server.
+    """
     client = single()
     request = {"key": b"a", "range_end": b"z", field: 99}
     assert client.call("Range", **request) == "invalid sort option"

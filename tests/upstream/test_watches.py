@@ -14,6 +14,10 @@ from tests.upstream.members import (
 @pytest.mark.parametrize("then", ["nothing", "replay", "flush"])
 @pytest.mark.parametrize("is_created_again", [False, True])
 def test_a_deletion_at_the_compacted_revision_is_delivered(then, is_created_again):
+    """
+    Fault in etcd (#18089, #19179): compaction at the revision of a deletion drops that
+    event.
+    """
     client = single()
     client.put(b"a")
     deleted = client.call("DeleteRange", key=b"a").header.revision
@@ -31,6 +35,7 @@ def test_a_deletion_at_the_compacted_revision_is_delivered(then, is_created_agai
 
 @pytest.mark.parametrize("beyond", [0, 1])
 def test_a_slow_watch_gets_every_event_or_is_told_of_the_compaction(beyond):
+    """Fault in etcd (#17529): a slow watch silently loses events to a compaction."""
     client = single()
     client.put(b"a")
     watch = client.watch(key=b"a")
@@ -50,6 +55,10 @@ def test_a_slow_watch_gets_every_event_or_is_told_of_the_compaction(beyond):
 
 
 def test_a_watch_of_a_future_revision_gets_nothing_older():
+    """
+    Fault in etcd (#20221): a watch of a future revision gets older events or
+    notifications.
+    """
     client = single()
     start = client.put(b"a") + 3
     watch = client.watch(key=b"a", start_revision=start, progress_notify=True)
@@ -63,6 +72,10 @@ def test_a_watch_of_a_future_revision_gets_nothing_older():
 
 
 def test_a_snapshot_neither_repeats_events_nor_moves_a_future_start():
+    """
+    Fault in etcd (#20221): a watch of a future revision gets older events or
+    notifications.
+    """
     cluster, leader, follower = three()
     first = leader.put(b"a")
     live = follower.watch(key=b"a", start_revision=first)
@@ -79,6 +92,9 @@ def test_a_snapshot_neither_repeats_events_nor_moves_a_future_start():
 
 
 def test_a_watch_that_resumes_on_a_lagging_member_does_not_go_back():
+    """
+    Fault in etcd (#15271): after a partition and a snapshot, a watch goes back in time.
+    """
     cluster, leader, follower = three()
     cluster.isolate(follower.node.raft.node_id)
     leader.put(b"a")
@@ -96,6 +112,10 @@ def test_a_watch_that_resumes_on_a_lagging_member_does_not_go_back():
 
 
 def test_a_watch_without_any_event_gets_the_progress_that_it_requests():
+    """
+    Fault in etcd (#17566): a watch that never had an event gets no progress
+    notification.
+    """
     client = single()
     start = client.put(b"other")
     watch = client.watch(key=b"a", start_revision=start)
@@ -107,6 +127,10 @@ def test_a_watch_without_any_event_gets_the_progress_that_it_requests():
 
 
 def test_a_negative_start_is_refused_and_leaves_watch_0_open():
+    """
+    Fault in etcd (#20709, #14563): a watch from revision -1 is accepted, or a refusal
+    closes the watch with id 0.
+    """
     client = single()
     watch = client.watch(key=b"a")
     watch.send(create_request={"key": b"a", "start_revision": -1})
@@ -117,6 +141,7 @@ def test_a_negative_start_is_refused_and_leaves_watch_0_open():
 
 
 def test_a_watch_that_is_cancelled_and_closed_is_released_once():
+    """Fault in etcd (#20066, #18784): closing a watch counts it twice, or leaks it."""
     client = single()
     other, watch = client.watch(key=b"a"), client.watch(key=b"a")
     for _ in range(2):

@@ -145,6 +145,11 @@ def small_and_without_errors(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_grows_while_the_live_data_stays_the_same(seed: int) -> None:
+    """
+    Memory, disk space, records, timers and the series of the metrics level off under
+    steady use of both APIs, also if clients fail, retry, disconnect and forget things.
+    Only the ids of removed members are kept for ever.
+    """
     year = Year(seed, is_calm=seed % 2 == 0)
     censuses = []
     for multiple in range(1, MULTIPLES[-1] + 1):

@@ -12,6 +12,11 @@ from tests.chaos.network import entry
 
 @pytest.mark.slow
 def test_a_short_run_passes_and_reports_each_quarter(tmp_path: Path) -> None:
+    """
+    Neither abandoned leases nor history cause a refusal, and a leak of watches leaves a
+    reserve for other clients.  Only programs at the address of a client that leaks
+    *connections* may be refused.
+    """
     if entry() is None:
         pytest.skip("namespaces cannot be made here")
     done = subprocess.run(

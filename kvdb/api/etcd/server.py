@@ -1,4 +1,11 @@
-"""Assembles the services of etcd's API for one member."""
+"""
+Assembles the services of etcd's API for one member.
+
+To add a method, write a function in `services`, as `calls` describes, and list it here.
+Follow etcd's server rather than its `rpc.proto`, because clients rely on what the
+server does.  List a stream that ends by itself in `_FINITE_STREAMS` of
+`transports.rpc`, or a stopping member cuts it off at once.
+"""
 
 from __future__ import annotations
 

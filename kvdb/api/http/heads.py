@@ -12,6 +12,9 @@ A head is ordinary if:
 * it is printable ASCII, each line ends with CRLF, and no line is folded;
 * nothing but one decimal `Content-Length` says where the body ends;
 * the client does not wait for `100 Continue`, and asks for no other protocol.
+
+Declined: httptools is no faster at recognizing this subset, accepts more, and would
+need the same filter around it.
 """
 
 from __future__ import annotations

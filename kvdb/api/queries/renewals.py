@@ -3,6 +3,11 @@ Renewals of leases: those that arrive together share a command.
 
 Rules: a renewal is always proposed after it was requested, and never joins a command
 that is already in flight.
+
+Declined: renewals outside the log.  In the leader's memory, a dead holder's lease
+outlived flapping leaders.  In all members' memory, they made no code unnecessary.
+Neither survived a burst of revocations, because a correct renewal must see the store,
+and so waits for the log anyway.
 """
 
 from __future__ import annotations

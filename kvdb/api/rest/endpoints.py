@@ -6,11 +6,17 @@ metrics, and the handler.  Klein's routes (`kvdb.api.rest.routes`), the `Allow` 
 and the OpenAPI description are all made from the rows, the last with the prose in
 `kvdb.api.rest.openapi.operations`.  docs/reference/http-api.md is generated from both,
 and the client library is checked against the table (tests/api/rest/test_endpoints.py).
-CONTRIBUTING.md lists what else a new row needs.
 
 Rules: a request that is not in the table is refused, and the reason is given only to
 clients with `admin`; permissions are checked for the decoded key, not for the path as
 it was sent.
+
+To add an endpoint, write its handler in `handlers`, where it waits with `context.wait`,
+which checks permissions again, and proposes with `writes.commit`.  Describe it in
+`openapi.operations`, and unless it is a GET, name it in `actions`.  Add a request to
+tests/api/rest/test_access.py, tests/releases/surface.py and tests/year/http_work.py.
+If it reads and then writes, use one command for both: another write could come between
+them, and a retry with an idempotency key would build a different command.
 """
 
 from __future__ import annotations

@@ -10,6 +10,21 @@ Which writes of clients are proposed without a read barrier.
 
 `kvdb.core.store.access.permit` says how the members test a permit.
 
+Puts, deletions of one key, additions, transactions, and grants and ends of leases get a
+permit.  All other writes pass the barrier, and so do these:
+
+* any write while the member is unhealthy, has not caught up since its start, or has
+  missed three heartbeats, because a barrier is sent again when a link fails, whereas a
+  proposal's outcome would be unknown;
+* any write while a proposal has waited for a quarter of the request timeout, so that
+  its own timeout begins only after the wait for a full link;
+* one with several leases, or with a lease and a user who has more than eight writable
+  ranges or 1 KiB of them, because every member would search its store for each range;
+* the end of an unknown lease, or a deletion while writes are held back, because its
+  place in the queues depends on keys that the member may lack;
+* a transaction of etcd's API whose response might be too large, or a `DeleteRange` with
+  a range or `prev_kv`, because the member reads its store before it proposes.
+
 Rules:
 
 * this member's possibly stale accounts may allow a write, but never refuse one, nor

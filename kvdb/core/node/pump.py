@@ -20,6 +20,15 @@ Rules:
 * entries are applied a slice per turn, after network and disk events: a follower's
   response to an append, and heartbeats, do not wait for it;
 * a violated invariant stops the node: `stop` is called, and nothing is retried.
+
+Declined designs:
+
+* A follower that commits once it and the leader have synced saves a round trip, but
+  linearizable reads would then depend on the followers' disks.
+* Sending entries only to a quorum, or applying them lazily, saves nothing once members
+  have watches.
+* Front processes for TLS and gRPC would by calculation give at most 1.5 times the
+  writes, and slow down a lone caller.
 """
 
 from __future__ import annotations

@@ -8,6 +8,11 @@ and the chosen term guide transfers too.  The backup's index decides which entri
 in the log, and the space for history which revisions stay in the store.  The times
 expose a wrong clock.
 Everything else is only displayed.  A report may be a second old.
+
+To add a field, encode it last, also when it is 0, because fields are found by their
+position.  Give it a default, since the last release omits it.  Set it in
+`kvdb.core.node.health.reports`, and specify its bytes.  To show it to clients, add it
+to `MemberStatus`, as `kvdb.core.node.status` describes.
 """
 
 from __future__ import annotations

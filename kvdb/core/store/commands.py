@@ -9,6 +9,14 @@ Rules: the meaning of an encoded command never changes; new kinds get new number
 module does not depend on Raft, peers or HTTP. Instances are never modified.  The
 classes that every request instantiates are still not frozen, because freezing triples
 the cost of creating them.
+
+To add a command, list it in `Command`, and in `adds_data` if a full disk must refuse
+it.  Encode it in `codecs.command_codec`, apply it in `store`, bound it in `limits`,
+name the keys that it reads in `applying.preparation`, and describe it in
+`kvdb.tools.offline.dump`.  Its row in `releases` names a protocol version that no
+release speaks yet.  Add examples to tests/support/everything.py, and to
+command_examples.py and test_limits.py in tests/core/store.  Specify its bytes in
+docs/internals/formats.md.
 """
 
 from __future__ import annotations

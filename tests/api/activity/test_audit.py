@@ -282,6 +282,10 @@ def test_renewals_logins_and_watches_are_recorded_only_if_refused(secured, api):
 
 
 def test_no_planted_secret_is_recorded(secured):
+    """
+    The audit log contains no values or secrets.  Requests never wait for it, so a crash
+    or a failing disk can lose lines.
+    """
     raw, hashed = SECRET.encode(), cheap(SECRET.encode())
     token = base64.urlsafe_b64encode(bytes(32) + raw).decode()
     logins = [basic(SECRET, "x"), basic("alice", SECRET), f"Bearer {SECRET}.x", token]

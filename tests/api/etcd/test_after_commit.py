@@ -161,6 +161,7 @@ def test_readers_that_share_views_each_see_their_revision(seed, monkeypatch):
 
 
 def test_the_limit_on_reads_is_checked_before_the_commit(monkeypatch):
+    """Limits are checked before the commit, so a committed request is not refused."""
     member = Member()
     member.fill(1)
     monkeypatch.setattr(store_reads, "MAX_OPEN_RANGES", 0)
@@ -234,6 +235,10 @@ def test_a_response_that_grows_too_large_says_that_the_changes_were_made(monkeyp
 
 
 def test_a_damaged_store_after_the_commit_is_an_unknown_outcome():
+    """
+    If a member cannot build the response to a request that is already committed, the
+    error says that the outcome is unknown.
+    """
     put = {"request_put": {"key": b"a"}}
     one_key = {"request_range": {"key": b"lock/00000"}}
     for name, request in [

@@ -104,6 +104,10 @@ def test_a_renewal_in_flight_is_not_reported_as_refused(member):
 
 
 def test_a_proposed_write_is_not_reported_as_refused(member):
+    """
+    A call that requires a leader gets the error `no leader`, with no further text, only
+    if the call has proposed no change.
+    """
     put = member.call("etcdserverpb.KV/Put", REQUIRED, key=b"/k")
     member.cluster.clock.advance(0)  # it is sent to the leader
     member.lose_the_majority(0)
@@ -130,6 +134,11 @@ def test_a_contender_waits_through_an_outage_unless_it_requires_a_leader(member,
 @pytest.mark.slow
 @pytest.mark.parametrize("created_after", [None, 0, 2.5, 8])
 def test_a_watch_survives_an_outage(member, created_after):
+    """
+    Watches of etcd's API that do not require a leader stay open during an outage.  A
+    watch that is created during an outage begins at the member's own revision, and its
+    permission is checked against the member's local state.
+    """
     if created_after is not None:
         member.lose_the_majority(created_after)
     watch = member.call(WATCH, {}, create_request={"key": b"/k"})

@@ -139,6 +139,10 @@ def test_parts_leave_half_of_the_time_to_other_requests(database: Failing) -> No
 def test_a_deletion_goes_on_without_its_caller(
     database: Failing, during_first_command: bool
 ) -> None:
+    """
+    A deletion that proceeds in parts goes on without its client, and spares the keys
+    that are written after it began.  A retry of it is a new deletion.
+    """
     clock = Clock()
     database.hold = during_first_command
     deletion = delete_range(database, ALL_KEYS, Turns(clock))

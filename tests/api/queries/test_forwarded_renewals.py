@@ -123,6 +123,10 @@ def test_a_lease_that_the_follower_does_not_know_is_renewed(lagging):
 
 
 def test_a_user_that_the_follower_does_not_know_renews_while_it_is_behind(lagging):
+    """
+    A renewal does not wait for the client's member to apply other writes: the leader
+    checks it, and confirms it once it has committed.
+    """
     lagging.enable_accounts()
     for _ in range(18):
         lagging.slow.report_received(
@@ -268,6 +272,7 @@ def test_only_a_call_that_was_sent_has_an_unknown_outcome(lagging):
 @pytest.mark.parametrize("api", ["http", "etcd"])
 @pytest.mark.parametrize("is_forwarded", [False, True])
 def test_a_renewal_waits_behind_no_other_work(lagging, monkeypatch, api, is_forwarded):
+    """The check of a renewal's permissions waits behind no ordinary read."""
     lagging.enable_accounts()
     if not is_forwarded:
         lagging.slow = lagging.leader

@@ -130,6 +130,10 @@ def assert_is_idle(server, reads):
 @pytest.mark.parametrize("is_streamed", [False, True])
 @pytest.mark.parametrize("kind", KINDS)
 def test_responses_wait_on_http_2(kind, is_streamed, monkeypatch):
+    """
+    In every API, large reads wait for memory, and a client that keeps reading is not
+    disconnected.
+    """
     if is_streamed:
         monkeypatch.setattr(range_query, "MAX_KEPT_BYTES", 50_000)
     server, reads = served()

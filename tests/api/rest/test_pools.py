@@ -92,6 +92,10 @@ def test_the_status_has_the_use_of_each_pool(server):
 
 @pytest.mark.parametrize("api", WATCHES)
 def test_a_leak_of_watches_leaves_some_for_another_connection(server, api):
+    """
+    A client that leaks watches does not keep others from watching: a reserve serves the
+    connections that hold few, and one address gets at most a quarter of it.
+    """
     watches = server.database.watches
     leaky, careful = Client(server).exchange(), Client(server).exchange()
     begin(leaky, *WATCHES["lock"])  # takes the lock, for which later calls wait

@@ -33,6 +33,10 @@ def filled_server():
     ],
 )
 def test_a_read_of_many_keys_pauses_and_shows_one_revision(target, monkeypatch):
+    """
+    A list or a count that waits for the disk pauses for other requests, and still shows
+    one revision.
+    """
     expected = filled_server().ask("GET", target)
     server, scan = filled_server(), MemoryView.scan
     clock, database = server.clock, server.database

@@ -64,6 +64,7 @@ def exchange(server, data):
 @pytest.mark.parametrize("data", [PUT, JSON], ids=["HTTP API", "etcd's JSON"])
 @pytest.mark.parametrize(("conditions", "error", "ends"), CASES)
 def test_a_refusal_over_http_1(server, data, conditions, error, ends):
+    """A member that is not ready ends the connection on which it refuses a request."""
     refuse(server, conditions, error)
     [(status, header)], is_closed = exchange(server, data)
     assert status in (429, 503, 507)

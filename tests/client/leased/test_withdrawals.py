@@ -93,6 +93,10 @@ def leave(cluster, block):
 @pytest.mark.parametrize("seconds", [0, TTL + 1], ids=["held", "lost"])
 @pytest.mark.parametrize("kind", TAKE)
 def test_what_is_given_up_in_an_outage_is_free_afterwards(cluster, kind, seconds):
+    """
+    The Python client ends a lease that its program has given up in an outage once the
+    cluster is back, but none that is merely lost.
+    """
     client, block, lease = take(cluster, kind)
     stop(cluster, seconds)
     leave(cluster, block)

@@ -55,6 +55,11 @@ def begin(cluster, outage):
 @each_outage
 @pytest.mark.parametrize("leads", [True, False])
 def test_an_idle_process_sends_no_more_than_in_calm(cluster, attempts, outage, leads):
+    """
+    In a long outage, an idle Python client whose leases have run out backs off, and
+    sends no more requests than in normal operation.  Its registrations keep their
+    leases afterwards.
+    """
     client = cluster.client(spread=True)
     if not leads:
         cluster.run(client.put("/leader/other", ""))

@@ -436,6 +436,11 @@ class Faults(SynchronousTestCase):
 
     @pytest.mark.slow
     def test_writes_of_a_killed_leader_are_applied_once(self) -> None:
+        """
+        When the leader fails, the next leader applies each write that was in flight
+        exactly once.  A write in flight ends with an unknown outcome only if no new
+        leader is elected in time.
+        """
         for seed in range(10):
             with self.subTest(seed=seed):
                 cluster = Cluster(3, seed)
@@ -1300,6 +1305,11 @@ class Membership(SynchronousTestCase):
         self.assertEqual(len(cluster.nodes()), 3)
 
     def test_a_member_without_its_data_may_not_vote(self) -> None:
+        """
+        A member that has lost its data directory, or was started from a copy that
+        precedes its last start, is refused by the members that have seen that start.  A
+        later copy, such as most snapshots of a running machine, is usually not noticed.
+        """
         cluster = Cluster(3)
         leader = cluster.leader()
         cluster.run(2)

@@ -209,6 +209,10 @@ def stalled(world: World, kind: Any) -> Any:
 def test_a_large_revision_is_sent_as_the_client_reads_and_outlasts_a_compaction(
     kind: Any, shape: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """
+    A large revision is sent as the client reads it, and a compaction does not interrupt
+    it while the client reads.
+    """
     world = World(*shape)
     monkeypatch.setattr(world.watches.large_revisions, "max_cached_bytes", 1)
     client = stalled(world, kind)
@@ -449,6 +453,10 @@ def test_a_live_watch_reads_unswept_history_after_a_large_revision(kind, is_swep
 @every_api
 @pytest.mark.parametrize("shape", [MANY_KEYS, LONG_VALUES, (1, 10)])
 def test_a_watch_that_has_missed_nothing_outlasts_a_compaction(kind, shape):
+    """
+    A compaction does not end a watch that has missed no change of its keys, however
+    long its client did not read.
+    """
     world = World(*shape)
     client = kind(world)
     client.watch()

@@ -101,6 +101,10 @@ class ReadsTests(SynchronousTestCase):
             self.successResultOf(reader)
 
     def test_a_response_for_another_round_or_run_does_not_count(self) -> None:
+        """
+        Fault in etcd (#21387): a leader change races with the read index, and a read is
+        stale.
+        """
         before_restart = Reads(session=4, timeout=10.0)
         before_restart.submit(0.0, Deferred())
         before_restart.ask(0.0, self.asked.append)

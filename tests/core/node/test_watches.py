@@ -225,6 +225,11 @@ class WatchesTests(SynchronousTestCase):
         self.assertEqual(fast.revisions, [2, 3, 4])
 
     def test_a_stalled_watch_waits_for_its_reader(self) -> None:
+        """
+        A client that reads slowly, or not at all, keeps its watch and continues from
+        the history.  A member closes a slow client's connection only if the connection
+        is dead, or if the member's memory for unsent responses is exhausted.
+        """
         world = self.world
         heard = world.listen()
         heard.capacity = 1
@@ -296,6 +301,10 @@ class WatchesTests(SynchronousTestCase):
         )
 
     def test_without_a_leader_watches_end_after_a_while(self) -> None:
+        """
+        During an outage, a member that has known no leader for 3 s ends the watches of
+        the HTTP API, and the streams of etcd's API that require a leader.
+        """
         world = self.world
         heard = world.listen()
         world.watches.ticked(False, 3)

@@ -492,6 +492,9 @@ class InvalidMessages(Pair):
         self.assertIn("in the name of member 3", what)
 
     def test_a_message_with_a_wrong_recipient_closes_the_connection(self) -> None:
+        """
+        Fault in etcd (#17813): a member processes Raft messages meant for another.
+        """
         (what,) = self.speak(heartbeat(1, 3))
         self.assertIn("for member 3", what)
 

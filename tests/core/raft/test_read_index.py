@@ -19,7 +19,12 @@ from tests.core.raft.reading import (
 
 
 def test_delayed_responses_do_not_confirm_a_read_on_a_deposed_leader():
-    """Member 2 repeats its context."""
+    """
+    Member 2 repeats its context.
+
+    Fault in etcd (#20418): delayed heartbeat responses confirm a repeated read request,
+    and newer reads with it, on a deposed leader.
+    """
     group = led_by_1(3)
     delayed = hold(group, MessageType.HEARTBEAT_RESP)
     read(group, 2, b"repeated")
@@ -144,6 +149,7 @@ def test_a_learner_can_read_but_confirms_nothing():
 
 
 def test_the_only_voter_answers_a_learner():
+    """Fault in etcd (#10589): the only voter does not answer a learner's read."""
     group = led_by_1(2)
     change(group, ConfChangeType.ADD_LEARNER_NODE, 2)
     read(group, 2, b"a")
@@ -151,6 +157,10 @@ def test_the_only_voter_answers_a_learner():
 
 
 def test_the_only_voter_answers_once_it_has_committed_in_its_term():
+    """
+    Fault in etcd (#7331, raft's changelog for 3.8): a new leader, in the later case the
+    only voter, answers with a commit index from before its term.
+    """
     group = new_group(1)
     member = group.up[1]
     member.campaign()

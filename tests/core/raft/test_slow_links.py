@@ -5,6 +5,10 @@ from tests.core.raft.group import ELECTION_TICKS, Group
 
 
 def test_parts_of_a_message_keep_the_leader():
+    """
+    A large value on a slow link causes no election, and heartbeats and reads overtake
+    it.
+    """
     group = Group(3)
     group.elect(1)
     group.cut = {(1, 2), (1, 3)}  # nothing arrives whole

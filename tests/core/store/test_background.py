@@ -86,6 +86,10 @@ def with_free_space(monkeypatch, size):
 def test_no_files_are_rewritten_into_the_reserve_while_a_view_holds_them(
     engine, monkeypatch, is_closed
 ):
+    """
+    Rewriting the store's files waits while a backup holds them, if it would spend the
+    reserve of disk space.
+    """
     write(engine, 9)
     engine.flush()
     with_free_space(monkeypatch, compactions.WRITING_BYTES + (3 << 19))

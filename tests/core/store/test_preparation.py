@@ -195,6 +195,10 @@ LONG_COMMANDS = {
 
 @pytest.mark.parametrize("name", LONG_COMMANDS)
 def test_no_turn_waits_for_more_than_a_few_reads(name, monkeypatch):
+    """
+    While a write takes long to apply, the member answers its peers, probes and stale
+    reads, which see the state before the write.  Later writes wait.
+    """
     engines = MemoryEngines()
     do(new_store(engines), GrantLease(1, 10), *[Put(key, b"", lease=1) for key in KEYS])
     store, reads = Store.open(engines), []  # its caches are cold

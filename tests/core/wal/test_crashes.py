@@ -59,6 +59,11 @@ class TornTailTests(LogTestCase):
             log.close()
 
     def test_a_tail_torn_at_any_byte_is_repaired(self) -> None:
+        """
+        Fault in etcd (#15069, #14127, #11793): a torn last record is not repaired, or a
+        record's length is trusted.
+        """
+
         def cut(batch: bytes, at: int) -> bytes:
             # A batch ends in dots, so each truncation removes something.
             return batch[:at] + bytes(len(batch) - at)
@@ -113,6 +118,7 @@ class CorruptionTests(LogTestCase):
         return f"{DIRECTORY}/{self.segments()[0]}", synced
 
     def test_a_flipped_bit_in_synced_data_is_corruption(self) -> None:
+        """Fault in etcd (#11924): a path that reads the log skips the checksum."""
         path, synced = self.written()
         random = Random(5)
         for offset in range(synced):

@@ -5,6 +5,13 @@ Every member measures how long ago it applied the last renewal of each lease, in
 time (`kvdb.core.node.leases.working_time`), which stands still during an outage.  The
 leader proposes the end of those whose time is over.
 
+After an outage of `LONG_OUTAGE_SECONDS` or more, a lease lasts at least for its TTL or
+the outage's length, whichever is less, and never for less than 3 s.  A leader that
+started after the outage adds no time, and one that was behind when it began may add
+only 3 s.  Under a leader that was absent, a lease ends within 5 s after its TTL, plus 2
+s for each change of leader and a second for every 50,000 leases to review.  That bound
+does not hold if commits take over 1.4 s.
+
 Rules:
 
 * No lease expires early: its time begins when the renewal is applied, so after the
@@ -45,6 +52,10 @@ Rules:
   one step at a time, and the wait for its commit counts in the next one only as far as
   both together fit into `MAX_CLOCK_STEP_MS`.  Slow commits get shorter steps, so that
   no time is left out unless a commit takes about half of that maximum or more.
+
+Declined: bounding the ends of leases, to protect renewals in a flood of grants.  Inside
+the write window, or with a fixed bound, fewer than a tenth of the leases ended, and the
+slowest renewal gained little.
 """
 
 from __future__ import annotations

@@ -12,6 +12,9 @@ the rest was an outage::
     real time      --proof---proof---x........outage........proof---proof-->
     working time   ==================                       ==============>
 
+A leader that stays in contact, and only waits for a commit, counts a wait of up to 3 s
+in full, or of up to 13 s if recent commits were slow too.
+
 Rules:
 
 * Working time never advances faster than real time, so a lease never ends early.

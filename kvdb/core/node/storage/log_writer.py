@@ -21,6 +21,9 @@ Rules:
   a leader repeats what has no response yet, and repeated responses are sent once;
 * entries are written only while the disk also has space for what the store will write
   for them: the store cannot refuse what is committed, so the log refuses first.
+
+Declined: syncs through `io_submit` save about 9% of CPU time, but give durability a
+second path, which the tests of slow disks cannot delay.
 """
 
 from __future__ import annotations

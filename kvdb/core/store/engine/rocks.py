@@ -25,6 +25,10 @@ small pieces (see `Writeback`).
 When these threads fall behind, RocksDB would make writes wait, and flushes too, even
 those that are not waited for.  That would block the reactor.  So RocksDB's limits are
 set out of reach, and callers throttle themselves by `backlog`.
+
+Declined: a block cache for all records gains little, and takes memory that the kernel's
+page cache uses just as well.  An overlay before RocksDB, or a cache of missing keys,
+saves at most 6%.
 """
 
 from __future__ import annotations

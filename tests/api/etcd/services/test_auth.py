@@ -152,6 +152,10 @@ def test_attaching_a_key_requires_the_right_to_end_the_lease(member: Member) -> 
 
 
 def test_invalid_requests(member: Member) -> None:
+    """
+    Fault in etcd (#15619, #13086): a role is granted an empty range, or no permission
+    at all.
+    """
     root = member.token("root")
     for request, text in (
         (AuthUserAddRequest(name="x" * 257), "the name has more than 256 bytes"),

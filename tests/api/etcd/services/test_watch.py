@@ -234,6 +234,7 @@ def test_a_client_that_does_not_read_is_paused(client: Client) -> None:
 
 
 def test_requested_progress_waits_for_all_watches(client: Client) -> None:
+    """Fault in etcd (#15220): a progress notification overtakes events."""
     client.database.write(Put(b"a", b"1"))
     client.create(b"a", start_revision=2)
     client.create(b"b")

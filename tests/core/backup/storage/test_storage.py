@@ -42,6 +42,10 @@ def test_objects(storage):
 
 
 def test_an_interrupted_upload_replaces_nothing(storage):
+    """
+    An interrupted upload never replaces a good backup, and no cluster writes to the
+    place of another cluster's backup.
+    """
     pieces = [bytes([one]) * (1 << 20) for one in range(17)]
     storage.put_stream("full/a", pieces)
 

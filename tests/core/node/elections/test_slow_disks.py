@@ -54,6 +54,10 @@ def settled(size, seed=0):
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("seconds", [1.5, 3.0])
 def test_disks_that_become_slow_together_keep_their_leader(size, seconds):
+    """
+    A leader gives up leadership for a slow disk only if the disks of a majority are not
+    slow, and only to one of those members.
+    """
     cluster, leader, *_ = settled(size)
     term = leader.raft.term
     cluster.run(0.3)  # so that the last reports show fast disks
@@ -68,6 +72,10 @@ def test_disks_that_become_slow_together_keep_their_leader(size, seconds):
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_cluster_of_slow_disks_elects_a_leader_and_keeps_it(size, seed):
+    """
+    A cluster in which every disk is slow elects a leader and keeps it, with the default
+    settings.
+    """
     cluster, old, *_ = settled(size, seed)
     slow_down(cluster, 3.0)
     cluster.machines[old.raft.node_id].stop()

@@ -36,7 +36,7 @@ MIB = 1 << 20
 
 def table_of_the_manual():
     """The rows of the table of conditions by name, each with its cells by heading."""
-    page = (ROOT / "docs/reference/messages.md").read_text()
+    page = (ROOT / "docs/guides/troubleshooting.md").read_text()
     table = re.search(r"^\| condition \| ready \|.*?\n\n", page + "\n", re.M | re.S)[0]
     heads, _, *rows = [
         [cell.strip(" `") for cell in line.strip("|").split("|")]
@@ -58,7 +58,7 @@ def served_or_refused(statuses):
 
 def test_every_condition_has_effects_a_row_in_the_manual_and_a_cause():
     assert set(EFFECTS) == set(CAUSES) == set(Condition)
-    page = (ROOT / "docs/reference/messages.md").read_text()
+    page = (ROOT / "docs/guides/troubleshooting.md").read_text()
     meanings = re.findall(r"(?m)^\| `([a-z-]+)` \| [A-Z]", page)
     assert meanings == [one.value for one in Condition]
 
@@ -76,6 +76,7 @@ def test_the_bits_of_conditions_never_change():
 @pytest.mark.slow
 @pytest.mark.parametrize("condition", Condition)
 def test_every_consumer_follows_the_table(condition, monkeypatch):
+    """Probes, alarms, leadership and requests follow the table of conditions."""
     name = condition.value
     # Without the condition's cause, a request has nothing to wait for.
     row = {
@@ -327,6 +328,10 @@ def test_requests_wait_where_the_table_says_so(condition, column, method):
 
 @pytest.mark.parametrize("cause", [fill_the_disk, hang_the_disk, stall_the_engine])
 def test_a_member_that_cannot_apply_falls_behind_and_recovers(cause):
+    """
+    A member that misses changes for so long that it is `behind`, for example because
+    its disk is full, ends its watches, so that their clients move to another member.
+    """
     cluster, leader, node, _ = settled()
     watch = Served(cluster, node).begin("GET", "/_/watch?key=/k")
     cause(cluster, leader, node)
@@ -451,6 +456,10 @@ def test_a_halt_keeps_the_other_conditions():
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_nothing_old_is_served_during_a_replay(size):
+    """
+    A member that has just started does not serve stale reads, backups or hashes, and
+    does not decide on permissions, until it has replayed its log.
+    """
     cluster, *_, node = settled(size)
     node = hold_the_replay(cluster, node)
     assert node.store.get(b"/k") is None

@@ -34,6 +34,10 @@ def run(cluster, ticks, each_tick=lambda: None):
 
 @pytest.mark.slow
 def test_a_member_whose_messages_are_late_is_behind(monkeypatch):
+    """
+    A member that is behind by `--request-timeout`, and by at least 5 s, is not ready,
+    and ends its watches, even if the news of its lag cannot reach it.
+    """
     cluster = Cluster(3)
     leader = cluster.leader()
     node = next(node for node in cluster.nodes() if node is not leader)

@@ -128,6 +128,11 @@ def test_a_put_that_gets_no_lease_changes_nothing_and_may_be_retried(
 
 
 def test_the_oldest_end_first_whoever_leads(monkeypatch):
+    """
+    Rewriting keys with `ttl` does not use up the leases.  Only the oldest abandoned
+    leases end early, and never one that a client renews or attaches a key to at that
+    moment.
+    """
     monkeypatch.setattr(lease_expiry, "MAX_ABANDONED_LEASES", 5)
     monkeypatch.setattr(lease_expiry, "MAX_FORGOTTEN_AT_ONCE", 2)
     cluster = Cluster(3, tick=0.1)

@@ -46,6 +46,10 @@ def disk_hung(cluster: Cluster, machine: Machine) -> None:
 @pytest.mark.parametrize("needs_snapshot", [False, True])
 @pytest.mark.parametrize("absence", [crashed, cut_off, disk_hung])
 def test_a_lease_ends_in_time_under_a_leader_that_was_absent(absence, needs_snapshot):
+    """
+    Under a leader that was absent, a lease that is not renewed ends within 5 s after
+    its TTL, plus 2 s for each change of leader.
+    """
     short_log = {"snapshot_count": 10, "catch_up_entries": 0}
     cluster = Cluster(3, **(short_log if needs_snapshot else {}))
     cluster.until(lambda: all(node.is_ready() for node in cluster.nodes()))

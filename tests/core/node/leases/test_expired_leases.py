@@ -36,6 +36,11 @@ def test_a_short_lease_does_not_wait_for_many_long_ones(cluster, monkeypatch):
 
 
 def test_expiry_keeps_up_with_creation(cluster):
+    """
+    Expiry keeps up with the creation of leases.  If thousands expire together, those
+    whose TTLs differ by a factor of two or more take turns, so a short lease does not
+    wait for the long ones.
+    """
     for first in range(1, 2001, 50):
         grant(cluster, range(first, first + 50), 1)
         cluster.run(0.1)

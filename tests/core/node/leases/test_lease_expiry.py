@@ -59,6 +59,10 @@ def key_ends(cluster: Cluster, after: float, late: float = LATE) -> None:
 
 
 def test_a_lease_ends_in_time(cluster: Cluster) -> None:
+    """
+    If leases with thousands of keys in all expire together, those with more than 10
+    keys end one after the other, as fast as their keys can be deleted.
+    """
     grant(cluster)
     left = cluster.leader().seconds_left(7) or 0
     assert TTL - 1 < left <= TTL
@@ -110,6 +114,7 @@ def test_a_renewal_that_overtakes_the_proposed_end_saves_the_lease(
 
 
 def test_a_new_leader_knows_the_renewals(cluster: Cluster) -> None:
+    """Fault in etcd (#13508): every leader change resets the time of all leases."""
     grant(cluster)
     cluster.run(TTL / 2)
     leader = cluster.leader()
@@ -279,6 +284,7 @@ def test_a_lease_does_not_last_longer_as_its_renewal_is_replayed() -> None:
 
 
 def test_leases_that_have_ended_take_up_no_memory() -> None:
+    """Fault in etcd (#11731): followers keep memory for leases that have ended."""
     leader = Leader()
     for number in range(100):
         leader.apply(GrantLease(8 + number, 10**6))

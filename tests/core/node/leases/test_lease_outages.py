@@ -75,6 +75,7 @@ def has_lease(cluster):
 @pytest.mark.parametrize("outage", OUTAGES)
 @pytest.mark.parametrize(("ttl", "age"), [(1, 0.3), (2, 1.9), (5, 4.9)])
 def test_a_client_that_keeps_trying_keeps_its_lease(outage, ttl, age):
+    """After an outage, a client has time to reconnect and renew its lease."""
     cluster = with_lease(ttl)
     cluster.run(age)
     outage(cluster, 8)
@@ -97,6 +98,7 @@ def test_an_abandoned_lease_ends_one_ttl_after_an_outage(outage):
 
 @pytest.mark.parametrize("outage", [partitioned, all_paused, followers_disks_hung])
 def test_an_outage_is_not_charged_to_a_long_lease(outage):
+    """An outage does not count against a lease."""
     cluster = with_lease(600)
     cluster.run(3)
     before = cluster.leader().seconds_left(LEASE)
@@ -139,6 +141,7 @@ def test_an_abandoned_lease_ends_however_often_the_cluster_fails(fault):
 @pytest.mark.slow
 @pytest.mark.parametrize("outage", [partitioned, all_down])
 def test_recurring_outages_extend_a_lease_by_a_bounded_time(outage):
+    """A lease that nobody renews always ends, after a bounded extra time."""
     ttl, outages, worked = 6, 0, 0.0
     cluster = with_lease(ttl)
     while has_lease(cluster):

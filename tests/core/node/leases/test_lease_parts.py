@@ -50,6 +50,11 @@ def has_ended(node):
 
 
 def test_an_expired_lease_ends_in_parts_in_the_order_of_its_keys(cluster):
+    """
+    A lease whose keys are within the size limit of a deletion ends at one revision, and
+    a larger one in parts.  The revocation of a lease returns success only when all keys
+    of the lease are gone.
+    """
     before = grant(cluster, 10)
     cluster.until(lambda: all(map(has_ended, cluster.nodes())))
     parts = [
@@ -76,6 +81,10 @@ def test_a_revocation_returns_when_all_keys_are_gone(cluster, leads, revocations
 
 
 def test_an_ending_lease_is_not_renewed_granted_or_attached_to(cluster):
+    """
+    A lease that has begun to end cannot be renewed and accepts no keys.  An ending
+    lease always ends completely, even if the leader changes or all members restart.
+    """
     grant(cluster, LONG)
     leader = cluster.leader()
     # Proposed together, so that the leader cannot end the rest in between, and in a

@@ -120,6 +120,10 @@ def test_small_leases_pass_any_number_of_large_ones(cluster, monkeypatch):
 
 
 def test_a_lock_does_not_wait_for_keys_with_the_same_ttl(cluster, entries):
+    """
+    A lock does not wait for keys that were put with a `ttl`, and a lease with at most
+    10 keys does not wait for larger ones, whatever its values.
+    """
     puts = [Put(b"/%d" % one, b"", lease=one, ttl=TTL) for one in range(1, 1001)]
     write_all(cluster, [*puts, *with_keys(2000, 1)])
     expire(cluster)

@@ -60,6 +60,11 @@ class SlowLeader:
 
 @pytest.mark.parametrize("commits", [(1.0,), (3.0,), (1.0, 3.0, 2.0), (1.2, 1.0, 2.9)])
 def test_with_slow_commits_only_the_abandoned_lease_ends_and_in_time(commits):
+    """
+    Commits that are slow again and again are no outage: a lease that is not renewed
+    still ends, a few commits late.  If commits take over 1.4 s, a member that restarts
+    underestimates the age of leases, which then end later under its leadership.
+    """
     leader = SlowLeader(*commits)
     leader.database.write(GrantLease(1, 10))
     leader.database.write(GrantLease(2, 60))
@@ -123,6 +128,12 @@ def test_the_log_never_makes_a_renewal_older_than_it_is(commits):
 
 @pytest.mark.parametrize("entry_seconds", [1.0, 2.5, 8.0])
 def test_a_renewal_that_has_waited_for_a_long_entry_keeps_its_lease(entry_seconds):
+    """
+    A renewal that waits for a write which takes long to apply, such as a large
+    deletion, does not cost its lease.  After a write that took 0.2 s or more, every
+    lease lasts at least as long as that write took, within the same bounds as after an
+    outage.
+    """
     leader = SlowLeader(TICK / 2)
     leader.propose(GrantLease(1, 1))
     for _ in range(4):  # repeated long entries must not pass for slow commits

@@ -58,6 +58,10 @@ def test_the_choice_survives_a_snapshot_a_new_url_and_restarts() -> None:
 
 
 def test_a_replica_serves_clients_and_its_loss_stops_nothing() -> None:
+    """
+    A replica serves linearizable reads and watches, and stale reads while it is cut
+    off.  Writes do not wait for it.
+    """
     cluster = with_replica(1)
     leader, replica = cluster.node(1), cluster.node(REPLICA)
     cluster.put(replica, b"/k", b"1")

@@ -111,6 +111,10 @@ def test_a_short_disk_does_not_wait_for_watches(cluster, listener):
 
 
 def test_the_changes_after_a_large_revision_wait_for_its_watches(cluster, listener):
+    """
+    Compacted changes wait up to 30 s for a watch that is busy with a large revision,
+    unless the disk is short.
+    """
     node = cluster.leader()
     cluster.put(node, b"unwatched", b"")
     cluster.run(1)

@@ -43,6 +43,10 @@ def set_disk(cluster, node, size):
     "settings", [{}, {"history_revisions": 0, "history_seconds": 3600.0}]
 )
 def test_the_oldest_history_gives_way_as_other_files_grow(settings):
+    """
+    Unless `--history` is 0, the oldest history gives way before a write is refused for
+    lack of space.  A full disk on a minority or a learner discards no history.
+    """
     cluster = with_history(1, **settings)
     node, kept = cluster.leader(), []
     for size in range(200, 19, -20):

@@ -49,11 +49,19 @@ class ReplicaTests(SynchronousTestCase):
         self.assertRaises(SnapshotTemporarilyUnavailable, replica.snapshot)
 
     def test_the_commit_index_covers_applied_entries(self) -> None:
+        """
+        Fault in etcd (#20426): after a crash the store's applied index is ahead of the
+        log's commit index.
+        """
         self.fill([2, 2, 2], [2, 2], commit=1)
         hard_state, _ = open_log_and_store(self.log, self.store).initial_state()
         self.assertEqual(hard_state.commit, 3)
 
     def test_an_interrupted_install_is_completed(self) -> None:
+        """
+        Fault in etcd (#11888, #13933): after a crash during the installation of a
+        snapshot, log and store disagree.
+        """
         self.fill([2], [2, 3, 4], commit=2)
         self.log.begin_install()
         replica = open_log_and_store(self.log, self.store)

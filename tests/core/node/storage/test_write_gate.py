@@ -42,6 +42,10 @@ def roles(cluster):
 
 @pytest.mark.parametrize("space", [34 * MIB, MIB])
 def test_full_disks_refuse_only_what_adds_data(space):
+    """
+    When too few members have free space to form a majority, writes that add data are
+    refused with `507`.  Deletions and lease renewals still work while disks are full.
+    """
     cluster = Cluster(3)
     leader, follower, _ = roles(cluster)
     for command in (Put(b"a", b"v"), Put(b"b", b"v"), GrantLease(1, 60)):

@@ -99,6 +99,10 @@ class ThinCluster:
 @pytest.mark.parametrize("is_one_down", [False, True])
 @pytest.mark.parametrize("where", ["leader", "followers", "all"])
 def test_a_renewal_overtakes_the_writes_that_wait_for_a_thin_link(where, is_one_down):
+    """
+    Writers that fill a slow link do not make a renewal wait for all their values, and
+    nothing that a follower has forwarded is dropped for them.
+    """
     thin = ThinCluster(is_one_down)
     machines = [thin.leader] * (where != "followers")
     machines += thin.followers * (where != "leader")

@@ -252,6 +252,7 @@ def delete_prefix(node, lease):
     ],
 )
 def test_a_renewal_overtakes_a_burst_of_deletions(delete, where):
+    """A renewal overtakes a burst of revocations, or of deletions of ranges."""
     cluster, leader = cluster_of(1, 3)
     timeline, machines = cluster.timeline, list(cluster.machines.values())
     follower = cluster.machines[leader.node_id % 3 + 1]

@@ -174,6 +174,9 @@ class RocksDirectoryTests(OnRocks):
         self.assertEqual(self.store.get(b"k"), Record(b"v", 2, 2, 1))
 
     def test_an_engine_is_durable_before_it_is_named(self) -> None:
+        """
+        Fault in etcd (#22401): the directory of a received snapshot is not synced.
+        """
         done: list[str] = []
 
         class Noting(RealFileSystem):

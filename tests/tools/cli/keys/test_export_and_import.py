@@ -61,6 +61,10 @@ def arbitrary(chance, least):
 
 @pytest.mark.parametrize("seed", mostly_slow(range(12), quick=1))
 def test_export_followed_by_import_reproduces_any_keys(shell, seed, monkeypatch):
+    """
+    An export and an import reproduce any keys and values, and a truncated export
+    imports nothing.  An import is atomic only if it takes one transaction.
+    """
     chance = random.Random(seed)
     monkeypatch.setattr(
         "kvdb.tools.transfer.exporter.MAX_PAGE_KEYS", chance.randint(1, 20)

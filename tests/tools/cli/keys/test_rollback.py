@@ -134,6 +134,10 @@ def test_any_earlier_state_comes_back(shell, seed):
 
 @pytest.mark.parametrize("key", [b"/a/changed", b"/a/created", b"/a/deleted"])
 def test_a_key_that_changes_after_the_preview_is_kept(shell, monkeypatch, key):
+    """
+    `kvdbctl rollback` never overwrites a key that changed after its preview.  A
+    rollback is not atomic, and an interrupted one can be repeated.
+    """
     good = make_a_mistake(shell)
     answer_after(monkeypatch, lambda: apply(shell, Put(key, b"theirs")))
     status, out = roll_back(shell, good)

@@ -111,6 +111,10 @@ def with_some_permit(random, store, command):
 
 @pytest.mark.parametrize("seed", mostly_slow(range(8), quick=1))
 def test_every_revision_is_restored_exactly(storage, seed):
+    """
+    A continuous backup restores exactly the state of each revision in its restorable
+    periods, whichever members led.
+    """
     random = Random(seed)
     cluster = Shipped(storage)
     cluster.full()
@@ -200,6 +204,10 @@ def test_states_that_were_not_backed_up(storage, cluster, point, message):
 @pytest.mark.parametrize("revision", [6, 8, 9])
 @pytest.mark.parametrize("is_missing", [False, True])
 def test_a_bad_segment_is_named(tmp_path, storage, cluster, revision, is_missing):
+    """
+    A restore that needs a missing or damaged object fails and names it, instead of
+    restoring an earlier state.
+    """
     path = object_of(tmp_path, "log", revision)
     path.unlink() if is_missing else damage(path)
     message = f"-from{revision}-.* is (missing|damaged).* is {revision - 1}"
