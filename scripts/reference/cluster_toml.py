@@ -1,4 +1,4 @@
-"""The tables of docs/reference/cluster-toml.md, from the classes that read the file."""
+"""The tables of cluster.toml in docs/reference/options.md, from its classes."""
 
 from __future__ import annotations
 

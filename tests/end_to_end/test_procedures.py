@@ -12,22 +12,25 @@ from tests.support import ROOT
 from tests.support.console_docs import Shell, Step, matches
 from tests.support.processes import until
 
-START = "docs/start/three-machines.md"
-CHANGE_OPTIONS = "docs/guides/change-options.md"
-TWO_SITES = "docs/guides/two-sites.md"
+INSTALL = "docs/guides/install.md"
+MEMBERS = "docs/guides/members.md"
+PLAN = "docs/guides/size.md"
 
 
 def test_running_members_by_hand(shell: Shell) -> None:
-    type_page(shell, "docs/guides/run-by-hand.md")
+    # test_operations.py types the rest, which needs a backup.
+    type_page(shell, "docs/guides/run-by-hand.md", before="Stop all members")
+    assert not list(shell.directory.glob("*.pid"))
 
 
 def test_a_cluster_from_init_and_its_changes(tmp_path: Path) -> None:
     cluster = GuideCluster(tmp_path)
     cluster.replaced |= {"db4": "127.0.0.4", "db5": "127.0.0.5"}
     try:
-        type_page(cluster.shell, START)
-        cluster.add_options(*toml_blocks(CHANGE_OPTIONS))
-        type_page(cluster.shell, CHANGE_OPTIONS)
+        type_page(cluster.shell, INSTALL)
+        change_an_option, *change_members = typed_headings(MEMBERS)
+        cluster.add_options(*toml_blocks(MEMBERS))
+        cluster.type(MEMBERS, change_an_option)
         started = tmp_path / "kvdb-cluster/kvdb-127.0.0.3/started.toml"
         assert 'history = "24h"' in started.read_text()
         cluster.run("MACHINE=kvdb-cluster/kvdb-db3 systemctl stop kvdb")
@@ -36,7 +39,7 @@ def test_a_cluster_from_init_and_its_changes(tmp_path: Path) -> None:
             "the others have a leader",
         )
         cluster.run("rm -r kvdb-cluster/kvdb-db3")
-        type_page(cluster.shell, "docs/guides/members.md")
+        cluster.type(MEMBERS, *change_members)
     finally:
         cluster.shell.end()
 
@@ -54,18 +57,17 @@ def test_two_sites(tmp_path: Path) -> None:
         def await_output(command: str, text: str) -> None:
             until(lambda: text in cluster.run(f"{command} || true"), text)
 
-        cluster.add_machine_options(*toml_blocks(TWO_SITES), 1, 2)
-        cluster.type(TWO_SITES, "Keep the leader at the main site")
-        cluster.type(TWO_SITES, "Add a replica at the second site")
+        cluster.add_machine_options(*toml_blocks(PLAN), 1, 2)
+        cluster.type(PLAN, "Two sites")
         systemctl("stop", 4)
         assert "a replica, is not healthy" in cluster.run("kvdbctl health")
         assert "unreachable replica" in cluster.run("kvdbctl status")
         systemctl("stop", 3)
-        cluster.type(TWO_SITES, "If the second site is lost")
+        cluster.type(PLAN, "If the second site is lost")
         systemctl("start", 3, 4)
         await_output("kvdbctl get --endpoints https://db4:12380 /greeting", "still")
         systemctl("stop", 1, 2)
-        cluster.type(TWO_SITES, "If the main site is lost")
+        cluster.type(PLAN, "If the main site is lost")
         systemctl("start", 1, 2)
         cluster.run("kvdbctl health --wait 40")
         record = tmp_path / "kvdb-cluster/admin/cluster.toml"
