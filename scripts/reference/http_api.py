@@ -1,4 +1,9 @@
-"""Generates the endpoints, objects and errors in docs/reference/http-api.md."""
+"""
+Generates the endpoints, objects and errors in docs/reference/http-api.md.
+
+The page describes a header, a common parameter or a field only once.  The OpenAPI
+description, from which it is made, is complete for each endpoint.
+"""
 
 from __future__ import annotations
 
@@ -22,25 +27,37 @@ _LARGEST_SHOWN: Final = 10**8
 _COMMON_USES: Final = 4
 """A parameter that this many endpoints take is described only once."""
 
-_SHORTCUTS: Final = {
-    ("POST", "/KEY"): "Add a member; only digits are accepted",
-    ("DELETE", "/ID"): "Remove a member",
-}
-"""The summaries of the endpoints that have no operation of their own in OpenAPI."""
+_ONLY_IN_OPENAPI: Final = frozenset(
+    {"Status", "MemberList", "Traffic", "Identity", "Rates", "EndEvent"}
+)
+"""Objects that the page only names, with the objects that they contain."""
 
 
 def table() -> str:
-    """Return the table of all endpoints."""
-    rows = ["| endpoint | purpose | label |", "| --- | --- | --- |"]
+    """Return the table of all paths."""
+    methods: dict[tuple[str, str], list[str]] = {}
     for row in ENDPOINTS:
-        summary = _SHORTCUTS.get((row.method, row.path)) or _operation(row).summary
-        rows.append(f"| `{row.method} {row.path}` | {summary} | `{row.label}` |")
-    return _block("\n".join(rows))
+        methods.setdefault((row.label, row.path), []).append(row.method)
+    paths: dict[str, list[str]] = {}
+    for (label, path), names in methods.items():
+        paths.setdefault(label, []).append(f"`{path}` ({', '.join(names)})")
+    rows = [f"| {', '.join(found)} | `{label}` |" for label, found in paths.items()]
+    return _block("\n".join(["| paths | label |", "| --- | --- |", *rows]))
 
 
 def common_parameters() -> str:
-    """Describe the parameters that many endpoints take."""
-    return _block(_list("Many endpoints take these parameters:", _common_items()))
+    """Describe the parameters that many endpoints take, and the response headers."""
+    headers = {
+        name: f"`{name}`: {one['schema']['description']}"
+        for row in reversed(_described())  # so that a header's first description wins
+        for response in _operation(row).responses.values()
+        for name, one in response.get("headers", {}).items()
+        if name != "Location"
+    }
+    return _block(
+        _list("Many endpoints take these parameters:", _common_items()),
+        _list("Responses can have these headers:", sorted(headers.values())),
+    )
 
 
 def endpoints(*labels: str) -> str:
@@ -48,7 +65,8 @@ def endpoints(*labels: str) -> str:
     assert set(labels) <= {row.label for row in ENDPOINTS}, labels
     rows = [row for row in _described() if row.label in labels]
     objects = [name for name, row in _introductions().items() if row in rows]
-    return _block(*map(_endpoint, rows), *map(_object, objects))
+    described: set[str] = set()
+    return _block(*map(_endpoint, rows), *(_object(one, described) for one in objects))
 
 
 def errors() -> str:
@@ -58,7 +76,7 @@ def errors() -> str:
         for one in ErrorName
     ]
     head = ["| status | `reason` | cause |", "| --- | --- | --- |"]
-    return _block(_object("Problem"), "\n".join([*head, *rows]))
+    return _block(_object("Problem", set()), "\n".join([*head, *rows]))
 
 
 def _operation(row: Endpoint) -> Operation:
@@ -79,7 +97,7 @@ def _introductions() -> dict[str, Endpoint]:
         operation = _operation(row)
         for name in _references([operation.body, dict(operation.responses)]):
             found.setdefault(name, row)
-    del found["Problem"]
+    found.pop("Problem", None)
     return found
 
 
@@ -89,8 +107,9 @@ def _references(value: Any) -> Iterator[str]:
         for item in value:
             yield from _references(item)
     elif isinstance(value, dict) and "$ref" in value:
-        yield _name(value)
-        yield from _references(SCHEMAS[_name(value)])
+        if _name(value) not in _ONLY_IN_OPENAPI:
+            yield _name(value)
+            yield from _references(SCHEMAS[_name(value)])
     elif isinstance(value, dict):
         yield from _references(list(value.values()))
 
@@ -125,9 +144,6 @@ def _endpoint(row: Endpoint) -> str:
         optional = ", optional" if operation.is_body_optional else ""
         items.append(f"Body{optional}: {_type(operation.body[JSON_MEDIA_TYPE])}.")
     items += [_response(*one) for one in operation.responses.items()]
-    if operation.errors:
-        statuses = ", ".join(f"`{status}`" for status in operation.errors)
-        items.append(f"Specific [errors](#errors): {statuses}.")
     head = (
         f"**`{row.method} {row.path}`**: {operation.summary}. {operation.description}"
     )
@@ -137,14 +153,15 @@ def _endpoint(row: Endpoint) -> str:
 def _response(status: int, response: Json) -> str:
     body = response.get("content", {}).get(JSON_MEDIA_TYPE, {}).get("schema", {})
     with_body = f" with {_type(body)}" if "$ref" in body else ""
-    headers = "".join(
-        f" `{name}`: {one['schema']['description']}"
-        for name, one in response.get("headers", {}).items()
-    )
-    return f"`{status}`{with_body}: {response['description']}{headers}"
+    names = ", ".join(f"`{name}`" for name in response.get("headers", {}))
+    headers = f" ({names})" if names else ""
+    # An object has a description of its own, which says enough about a success.
+    text = "." if with_body and status < 300 else f": {response['description']}"
+    return f"`{status}`{with_body}{headers}{text}"
 
 
-def _object(name: str) -> str:
+def _object(name: str, described: set[str]) -> str:
+    """Describe an object, but only name the fields that are already `described`."""
     schema = SCHEMAS[name]
     head = f"***{name}***: {schema['description']}"
     is_request = schema.get("additionalProperties") is False
@@ -157,12 +174,19 @@ def _object(name: str) -> str:
         required.append(f"one of {', '.join(names)}" if len(names) > 1 else names[0])
     if required:
         head += f" It requires {', and '.join(required)}."
-    fields, items = schema.get("properties", {}), []
+    fields, items, repeated = schema.get("properties", {}), [], []
     for field, one in fields.items():
         if not field.endswith("_base64"):
             kind = "bytes" if f"{field}_base64" in fields else _type(one)
             text = one.get("description", "") + _values(one)
-            items.append(f"`{field}` ({kind}): {text}".removesuffix(": "))
+            item = f"`{field}` ({kind}): {text}".removesuffix(": ")
+            if item in described:
+                repeated.append(f"`{field}`")
+            else:
+                items.append(item)
+                described.add(item)
+    if repeated:
+        items.append(f"{', '.join(repeated)}: as above.")
     return _list(head, items)
 
 

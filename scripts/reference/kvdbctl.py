@@ -1,4 +1,9 @@
-"""Generates the commands, options and exit statuses in docs/reference/kvdbctl.md."""
+"""
+Generates the commands, options and exit statuses in docs/reference/kvdbctl.md.
+
+The page has every command's docstring and options.  Only `kvdbctl help` shows the
+ranges of options, and a command's epilog, which is the place for its finer points.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +11,9 @@ import ast
 import inspect
 import re
 import textwrap
+from collections import Counter
 from collections.abc import Iterator
+from functools import cache
 from itertools import pairwise
 from typing import Final
 
@@ -20,8 +27,8 @@ from kvdb.tools.cli.runtime.options import ALIASES, FileName
 
 _WIDTH: Final = 100
 
-_LARGEST_SHOWN: Final = 10**8
-"""An option's maximum above this is that of a data type, and is not worth showing."""
+_SHARED_USES: Final = 3
+"""An option that this many commands have is described only once."""
 
 _COMMON_DEFAULTS: Final = {
     "--endpoints": DEFAULT_ENDPOINTS,
@@ -32,7 +39,7 @@ _COMMON_DEFAULTS: Final = {
 _CODE: Final = re.compile(
     r"""`[^`]*` | (?P<code>
         \{".*\}                                 # JSON
-        | (?<=:\ ) (?:put|lock)\ /.*            # an example of a command
+        | (?<=:\ ) put\ /.*                     # an example of a command
         | (?<![\w-]) -- (?:[a-z][a-z-]*)?       # an option
         | \b KVDB_\w+                           # a variable
         | \b (?:file|s3):// [\w/]+              # a URL
@@ -44,7 +51,12 @@ _CODE: Final = re.compile(
 
 def common_options() -> str:
     """Return the list of the options that come before or after a command."""
-    return _options(tree) + "\n"
+    return _list(list(_options(tree).values())) + "\n"
+
+
+def shared_options() -> str:
+    """Return the list of the options that several commands have."""
+    return _list(_shared_items()) + "\n"
 
 
 def commands(after: str = "", through: str = "") -> str:
@@ -57,12 +69,7 @@ def commands(after: str = "", through: str = "") -> str:
     @param after: the command before the first one; by default, begin with the first.
     @param through: the last command; by default, the last of all.
     """
-    found = [
-        (title, words, command)
-        for title, names in SECTIONS.items()
-        for name in names.split()
-        for words, command in _leaves(tree, name)
-    ]
+    found = _all_commands()
     order = [words for _, words, _ in found]
     start = order.index(after) + 1 if after else 0
     end = order.index(through) + 1 if through else len(order)
@@ -71,6 +78,9 @@ def commands(after: str = "", through: str = "") -> str:
         title, words, command = found[index]
         if index == 0 or found[index - 1][0] != title:
             parts.append(f"\n## {title}\n")
+        name = words.split()[0]
+        if index == 0 or order[index - 1].split()[0] != name:
+            parts.append(f"\n### {name}\n")
         parts.append(_command(words, command))
     return "".join(parts) + "\n"
 
@@ -86,6 +96,25 @@ def exit_statuses() -> str:
             ):
                 rows.append(f"| {status} | {_markdown(meaning)} |")
     return "\n" + "\n".join(rows) + "\n\n"
+
+
+@cache
+def _all_commands() -> list[tuple[str, str, click.Command]]:
+    """Return each command with the title of its section, and its words."""
+    return [
+        (title, words, command)
+        for title, names in SECTIONS.items()
+        for name in names.split()
+        for words, command in _leaves(tree, name)
+    ]
+
+
+@cache
+def _shared_items() -> list[str]:
+    uses = Counter(
+        item for _, _, one in _all_commands() for item in _options(one).values()
+    )
+    return sorted(item for item, count in uses.items() if count >= _SHARED_USES)
 
 
 def _context(command: click.Command) -> click.Context:
@@ -107,25 +136,32 @@ def _leaves(group: click.Group, name: str) -> Iterator[tuple[str, click.Command]
 
 def _command(words: str, command: click.Command) -> str:
     _, *arguments = command.collect_usage_pieces(_context(command))
+    usage = " ".join(filter(None, [words, *arguments]))
     paragraphs = inspect.cleandoc(command.help or "").split("\n\n")
-    if arguments:
-        usage = " ".join(filter(None, ["kvdbctl", words, *arguments]))
-        paragraphs[0] = f"`{usage}`: {paragraphs[0]}"
     if aliases := [f"`{alias}`" for alias, name in ALIASES.items() if name == words]:
         paragraphs[0] += f" You can also write {' or '.join(aliases)}."
-    text = "".join(f"\n{_wrapped(_markdown(one))}\n" for one in paragraphs)
-    return f"\n### {words}\n{text}{_options(command)}"
+    options = _options(command)
+    items = [item for item in options.values() if item not in _shared_items()]
+    if shared := [f"`{name}`" for name, item in options.items() if item not in items]:
+        items.append(f"{', '.join(shared)}: [see above](#shared-options).")
+    text = " ".join([f"**`{usage}`**:", *map(_markdown, paragraphs)])
+    return f"\n{_wrapped(text)}\n{_list(items)}"
 
 
-def _options(command: click.Command) -> str:
-    items = [
-        _wrapped(f"* {_option(option, command)}", indent="  ")
+def _options(command: click.Command) -> dict[str, str]:
+    """Map the names of a command's options to their list items."""
+    return {
+        max(option.opts, key=len): _option(option, command)
         for option in command.params
         if isinstance(option, click.Option)
         and not option.hidden
         and (command is tree or "--json" not in option.opts)
-    ]
-    return "\n" + "\n".join(items) + "\n" if items else ""
+    }
+
+
+def _list(items: list[str]) -> str:
+    lines = [_wrapped(f"* {item}", indent="  ") for item in items]
+    return "\n" + "\n".join(lines) + "\n" if lines else ""
 
 
 def _option(option: click.Option, command: click.Command) -> str:
@@ -138,12 +174,6 @@ def _option(option: click.Option, command: click.Command) -> str:
     kind = option.type
     if isinstance(kind, click.Choice):
         sentences.append(f"One of {', '.join(f'`{one}`' for one in kind.choices)}.")
-    if (
-        isinstance(kind, click.IntRange | click.FloatRange)
-        and kind.max is not None
-        and kind.max <= _LARGEST_SHOWN
-    ):
-        sentences.append(f"From {_plain(kind.min)} to {_plain(kind.max)}.")
     default = (
         _COMMON_DEFAULTS.get(option.opts[0]) if command is tree else option.default
     )

@@ -187,21 +187,22 @@ def test_two_web_servers(secured, start, tmp_path, monkeypatch):
     [
         "Give a program its settings",
         "Register a server",
-        "Run a cron job on one machine",
+        "Run a job on one machine",
     ],
 )
 def test_the_guide(member, tmp_path, heading):
     shell = Shell(tmp_path, {}, {"KVDB_ENDPOINTS": member})
-    shell.type(steps_of("docs/guides/any-program.md", heading))
+    shell.type(steps_of("docs/guides/kvdbctl.md", heading))
 
 
 def test_the_role_of_the_guide_covers_its_examples():
-    page = (ROOT / "docs/guides/any-program.md").read_text()
+    page = (ROOT / "docs/guides/kvdbctl.md").read_text()
+    page += (ROOT / "examples/registered-server.service").read_text()
     granted = tuple(re.findall(r"role grant web readwrite (\S+)", page))
     written = re.findall(r"(?:--register|--ttl \d+) (/\S+)", page)
     # A lock's keys are below its name.
     written += [f"{name}/" for name in re.findall(r"--wait 0 (/\S+)", page)]
-    assert len(written) == 3
+    assert len(written) == 4
     assert all(key.startswith(granted) for key in written)
 
 

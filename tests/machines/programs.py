@@ -1,4 +1,4 @@
-"""The unit and the role of docs/guides/any-program.md, under real systemd."""
+"""The example unit of `kvdbctl run`, and its role in the guide, under real systemd."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from tests.machines import containers
 from tests.machines.site import ADMIN
 from tests.support import ROOT
 from tests.support.processes import until
+
+UNIT = ROOT / "examples/registered-server.service"
 
 SERVER = """#!/usr/bin/python3
 import http.server, os, pathlib, signal
@@ -27,7 +29,7 @@ urllib.request.urlopen("http://" + sys.argv[-1])
 
 
 def _install_unit(site):
-    machines, guide = site.machines, (ROOT / "docs/guides/any-program.md").read_text()
+    machines, guide = site.machines, (ROOT / "docs/guides/kvdbctl.md").read_text()
     for words in (
         *re.findall(r"(?m)^\$ kvdbctl (role .*)", guide),
         "user add web --role web < kvdb-cluster/admin/password",
@@ -37,9 +39,7 @@ def _install_unit(site):
     admin = machines.home() / "kvdb-cluster/admin"
     urls = [f"https://{host}:12380" for host in site.options]
     for name, text in {
-        "/etc/systemd/system/web.service": re.findall(r"(?s)```ini\n(.*?)```", guide)[
-            0
-        ],
+        "/etc/systemd/system/web.service": UNIT.read_text(),
         "/etc/web/kvdb.toml": f"endpoints = {urls}\ncacert = 'ca.crt'\nuser = 'web'\n"
         "password-file = 'password'\n",
         "/etc/web/ca.crt": (admin / "ca.crt").read_text(),

@@ -81,18 +81,18 @@ def test_short_tour(checkout: Shell) -> None:
 @pytest.mark.slow
 def test_tour(checkout: Shell) -> None:
     checkout.type(steps_of(PAGE, "Start a cluster"))
-    checkout.type(steps_of(PAGE, "Failure of a member"))
-    *steps, status = steps_of(PAGE, "Membership changes")
+    checkout.type(steps_of(PAGE, "Stop a member"))
+    *steps, status = steps_of(PAGE, "Add and remove a member")
     checkout.type(steps)
     removed = checkout.directory / "run" / "kvdb3.pid"
     until(lambda: not removed.exists(), "member 3 ends")
     checkout.type([status])
-    checkout.type(steps_of(PAGE, "Conditional writes"))
-    listing, watch = steps_of(PAGE, "Lists and watches")
+    checkout.type(steps_of(PAGE, "Write conditionally"))
+    listing, watch = steps_of(PAGE, "List and watch")
     checkout.type([listing])
     type_watch(checkout, watch)
 
-    [etcdctl] = steps_of(PAGE, "Programs for etcd")
+    [etcdctl] = steps_of(PAGE, "Use etcd's clients")
     if shutil.which("etcdctl"):
         checkout.type([etcdctl])
     address = re.search(r"--endpoints (\S+)", checkout.here(etcdctl.command))
@@ -103,6 +103,8 @@ def test_tour(checkout: Shell) -> None:
         [found] = get(request, timeout=10).kvs
     assert [found.key, found.value] == [line.encode() for line in etcdctl.expected]
 
-    checkout.type(steps_of(PAGE, "Command line"))
-    checkout.type(steps_of(PAGE, "Cleanup"))
+    # The page relies on the default endpoint, whose port the test has replaced.
+    checkout.environment |= {"KVDB_ENDPOINTS": checkout.here("http://127.0.0.1:12380")}
+    checkout.type(steps_of(PAGE, "Use kvdbctl"))
+    checkout.type(steps_of(PAGE, "Clean up"))
     assert not (checkout.directory / "data").exists()

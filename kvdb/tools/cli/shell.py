@@ -60,7 +60,15 @@ Modules that the shell imports before it forks, so that no command imports them 
 ENDS: Final = frozenset({"exit", "quit"})
 
 
-@click.command("shell", cls=Command)
+@click.command(
+    "shell",
+    cls=Command,
+    epilog="Lines omit the word kvdbctl, and are quoted as in a POSIX shell, but a"
+    " quote must end on its line.  A backslash continues a line.  After a "
+    "command, # begins a comment only if a space follows it.  The commands "
+    "of a script get no standard input.  On a terminal, the history is kept"
+    " in ~/.local/state/kvdbctl/history.",
+)
 @click.option(
     "--exit-on-error/--no-exit-on-error",
     default=None,
@@ -72,8 +80,8 @@ def shell(context: click.Context, exit_on_error: bool | None) -> int:
     """
     Read commands, one per line, until "exit" or the end of the input.
 
-    Common options that are given here apply to all of them.  The exit status is that of
-    the last command that was run.
+    Its common options apply to all commands, and its exit status is that of the last
+    one.
     """
     for module in PRELOADED:
         import_module(module)

@@ -240,7 +240,7 @@ _KEYS: Final[dict[Row, Operation]] = {
             _query(
                 "amount",
                 integer(
-                    "What to add.",
+                    "The amount to add; 1 by default.",
                     minimum=-MAX_MAGNITUDE,
                     maximum=MAX_MAGNITUDE,
                     default=1,

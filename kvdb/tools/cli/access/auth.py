@@ -43,10 +43,11 @@ async def disable(session: Session) -> None:
 @auth.command("rotate-key")
 @short_job
 async def rotate_key(session: Session) -> None:
-    """Replace the key that signs login tokens.
+    """
+    Replace the key that signs login tokens.
 
-    All tokens become invalid, so clients of etcd must log in again.  Accounts stay
-    enabled throughout.  Run this after you have removed a machine from the cluster."""
+    Clients of etcd must then log in again.  Run this after you have removed a machine.
+    """
     await Accounts(session).change("rotate-key")
     session.result({"rotated": True}, "the key is replaced: all tokens are invalid")
 

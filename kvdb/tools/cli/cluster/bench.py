@@ -160,7 +160,7 @@ def bench(
     """
     Measure puts, then gets, for --seconds each.
 
-    The keys are written under --prefix, and deleted at the end.
+    It is one Python process, so its own CPU limits it long before a cluster does.
     """
     start = key_argument(prefix)
     value = b"v" * value_bytes

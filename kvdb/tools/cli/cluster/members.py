@@ -159,9 +159,8 @@ def add(
     """
     Add a member with the peer URL URL, and print the command that starts it.
 
-    Without ID, it gets an id that was never used.  It begins as a learner, and the
-    leader promotes it to a voter once it has caught up; "member promote" waits for
-    that.  A replica serves clients too, but stays a learner.
+    Without ID, it gets an unused id.  It begins as a learner, which the leader promotes
+    once it has caught up.
     """
     if isinstance(first, int) == (url is None):
         raise click.UsageError("expected a peer URL, or an id and a peer URL")
@@ -199,7 +198,10 @@ def _added(new: NewMember) -> str:
     )
 
 
-@member.command("replace")
+@member.command(
+    "replace",
+    epilog="A replica is replaced by a replica.",
+)
 @click.argument("target", metavar="ID_OR_URL", callback=_id_or_url)
 @click.argument("url", metavar="[NEW_PEER_URL]", required=False, callback=_peer_url)
 @_PORT_OPTION
@@ -219,9 +221,8 @@ def replace(
     """
     Replace a dead or damaged member, and print the command that starts the new one.
 
-    The old member is given by its id or its peer URL.  The new one gets an id that was
-    never used, and by default the same peer URL.  A replica is replaced by a replica.
-    A majority of the voters must run.
+    The new one gets an unused id, and by default the same peer URL.  A majority of the
+    voters must run.
     """
     machines = _recorded_machines()
     kept = click.get_current_context().ensure_object(dict)
@@ -316,8 +317,7 @@ def promote(node: int, wait: float) -> Job:
     """
     Make learner ID a voter, and wait until it is one.
 
-    A replica is promoted once it has caught up.  The leader promotes any other learner
-    by itself, so for those the command only waits.
+    Only a replica needs this, because the leader promotes other learners by itself.
     """
     machines = _recorded_machines()
 

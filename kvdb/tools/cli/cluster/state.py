@@ -78,7 +78,16 @@ async def transfer(session: Session, node: int | None) -> None:
     session.result({"leader": found}, f"member {found} leads")
 
 
-@click.command("status", cls=Command)
+@click.command(
+    "status",
+    cls=Command,
+    epilog="With --check, it is also 1 if a member is down or cannot be asked, and"
+    " for every alarm or warning that needs a person, such as a certificate"
+    " that expires soon or a backup that fails.  With the administrator's "
+    "profile, --check also checks the users of the machines.\n\n"
+    "The leader's row is current, and the others come from reports that "
+    "members exchange every second.  A dash is an unknown value.",
+)
 @click.option(
     "--check",
     is_flag=True,
@@ -88,14 +97,9 @@ def status(check: bool = False) -> Job:
     """
     Print the state of all members, with alarms and warnings.
 
-    The exit status is 1 if the cluster has no leader, if the endpoints belong to
-    separate clusters, or if a machine that "apply --recover" has recorded as lost in
-    the profile's directory serves the old cluster.
-
-    With --check, it is also 1 if a member is down or cannot be asked, and for every
-    alarm or warning that needs a person, such as a member's or client's certificate
-    that expires soon, a backup that fails, or two voters that cannot reach each other.
-    With the administrator's profile, it also checks the users of the machines.
+    The exit status is 1 if there is no leader, if the endpoints belong to separate
+    clusters, or if a machine that `apply --recover` recorded as lost serves the old
+    cluster.
     """
     abandoned = abandoned_in_profile()
     local = _local_findings() if check else []
@@ -322,7 +326,12 @@ async def _statuses(session: Session, endpoints: Sequence[str]) -> dict[str, Sta
     return {url: one for url, one in zip(endpoints, found, strict=True) if one}
 
 
-@click.command("health", cls=Command)
+@click.command(
+    "health",
+    cls=Command,
+    epilog="A replica that fails is only reported, provided that another endpoint "
+    "is healthy.",
+)
 @click.option(
     "--wait",
     type=Amount(0),
@@ -334,9 +343,9 @@ def health(wait: float) -> Job:
     """
     Check whether each endpoint can serve a linearizable read.
 
-    The exit status is 0 if all can, and 1 if one cannot or if they belong to separate
-    clusters.  The cluster does not depend on a replica, so one that cannot is only
-    reported, if another endpoint can.
+    Members that are not among the endpoints are not checked: use `status --check` for
+    those.  The exit status is 1 if an endpoint fails, or if they belong to separate
+    clusters.
     """
 
     async def job(session: Session) -> int:

@@ -112,7 +112,16 @@ def _busiest(
     return sorted(total.items(), key=lambda row: -row[1].reads - row[1].writes)
 
 
-@click.command("top", cls=Command)
+@click.command(
+    "top",
+    cls=Command,
+    epilog="It needs no leader, and also lists the clients that hold the most "
+    "watches on a member.  On a terminal, the report is refreshed until you"
+    " press Ctrl-C.  After the first report, rates are averages over 10 to "
+    "20 seconds.  --json prints the lists of GET /_/top, with "
+    '"reads_per_second", "writes_per_second" and "bytes_per_second" in '
+    "place of the counts.",
+)
 @click.option(
     "-d",
     "--depth",
@@ -141,12 +150,7 @@ def _busiest(
 async def top(
     session: Session, depth: int, limit: int, interval: float, once: bool
 ) -> None:
-    """
-    Show the busiest prefixes and clients, and the slowest watchers.
-
-    The report also lists the clients that hold the most watches on a member.
-    On a terminal, the report is refreshed until you press Ctrl-C.
-    """
+    """Show the busiest prefixes and clients, and the slowest watchers."""
     refreshes = session.on_terminal and not (once or session.as_json)
     members = await session.client.members()
     ids = [member.id for member in members]

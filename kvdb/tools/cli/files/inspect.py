@@ -71,7 +71,10 @@ def fsck(directory: str | None, data_dir: str | None, as_json: bool) -> int:
     return FAILED if findings.errors else DONE
 
 
-@click.command("dump")
+@click.command(
+    "dump",
+    epilog="A damaged directory is printed as far as it can be read.",
+)
 @_DIRECTORY
 @_DATA_DIR
 @click.option("--show-keys", is_flag=True, help="Print keys instead of their lengths.")
@@ -83,9 +86,7 @@ def dump(
     """
     Print the contents of a data directory, one item per line.
 
-    Keys are shown by their length, unless --show-keys is given; values always are.
-    A damaged directory is printed as far as it can be read.  The exit status is 1 if
-    data may be lost.
+    Values are shown only by their length.  The exit status is 1 if data may be lost.
     """
     json_lines = is_json(as_json)
     for one in dumping.dump(_either(directory, data_dir), show_keys=show_keys):

@@ -17,7 +17,13 @@ from kvdb.tools.offline.files import real_filesystem
 from kvdb.tools.offline.readdress import readdress as give
 
 
-@click.command("readdress")
+@click.command(
+    "readdress",
+    epilog="Data and cluster id are kept.  To correct a mistake, run it again "
+    "before you start the member.  With https:// peer URLs, each member "
+    "needs a certificate for its new host.  To move one member of a running"
+    ' cluster, use "member update".',
+)
 @click.option(
     "--data-dir", type=FILE_NAME, required=True, help="The member's data directory."
 )
@@ -28,9 +34,8 @@ def readdress(data_dir: str, cluster: dict[int, str], as_json: bool) -> int:
     """
     Give the members of a stopped cluster new peer URLs.
 
-    Run it in the data directory of each member, with the same --cluster, after all have
-    been stopped; then start them.  Data and cluster id are kept.  To change the URL of
-    a single member of a running cluster, use "member update".
+    Run it on every member's data directory, as that directory's owner, with the same
+    --cluster.
     """
     made = give(real_filesystem(), data_dir, cluster)
     print_result(

@@ -33,7 +33,12 @@ from kvdb.tools.offline.recover import Survey, opened
 from kvdb.tools.offline.recover import recover as make
 
 
-@click.command("recover")
+@click.command(
+    "recover",
+    epilog="Use it only if there is no newer backup, and a majority of the members"
+    " is lost permanently or the only member is damaged.  It also helps if "
+    "root's password is forgotten.",
+)
 @click.option(
     "--data-dir", type=FILE_NAME, required=True, help="The survivor's data directory."
 )
@@ -82,10 +87,8 @@ def recover(
     """
     Create a new cluster from the data of a surviving member.
 
-    Use it only if a majority of the members is lost permanently, or the only member is
-    damaged, and there is no newer backup; or if root's password is forgotten.  The new
-    cluster has a single member.  The old directory is not changed, and possible losses
-    are listed before anything is done.
+    The new cluster has one member, and the old directory is not changed.  Possible
+    losses are listed first.
     """
     if dry_run:
         with opened(data_dir, this_boot(), skip_damaged=skip_damaged) as survivor:

@@ -47,7 +47,11 @@ from kvdb.tools.offline.restore import NewCluster
 from kvdb.tools.offline.sources import open_continuous
 
 
-@click.command("list")
+@click.command(
+    "list",
+    epilog="URL is a directory, file:///PATH or s3://BUCKET/PREFIX.  Only the "
+    "names of the objects are read.",
+)
 @click.argument("url", type=FILE_NAME)
 @json_option
 @offline_command
@@ -55,9 +59,8 @@ def list_periods(url: str, as_json: bool) -> int:
     """
     Show the histories of a continuous backup, with their periods and gaps.
 
-    URL is a directory, file:///PATH or s3://BUCKET/PREFIX.  Only the names of the
-    objects are read.  The exit status is 1 if an object is missing, if two copies of a
-    cluster have written to the backup, or if earlier backups have vanished.
+    The exit status is 1 if an object is missing, two copies of a cluster have written
+    to the backup, or earlier backups have vanished.
     """
     with progress_bar("listing", None, of_bytes=False):
         listings = _list_histories(

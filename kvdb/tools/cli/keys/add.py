@@ -37,7 +37,12 @@ class _WithNegativeNumbers(Command):
         return super().parse_args(ctx, words)
 
 
-@click.command("add", cls=_WithNegativeNumbers)
+@click.command(
+    "add",
+    cls=_WithNegativeNumbers,
+    epilog="An existing key keeps its lease.  The exit status is 4, and nothing "
+    "changes, if the value or the sum is not a 64-bit integer.",
+)
 @click.argument("key")
 @click.argument("amount", default="1")
 @click.option(
@@ -54,9 +59,7 @@ def add(key: str, amount: str, ttl: int | None, idempotency_key: str | None) -> 
     """
     Increment the integer in a key by AMOUNT, and print the sum.
 
-    AMOUNT is 1 by default, and may be negative.  A missing key counts as 0, and an
-    existing one keeps its lease.  The exit status is 4, and nothing changes, if the
-    value or the sum is not a 64-bit integer.
+    AMOUNT is 1 by default, and may be negative.  A missing key counts as 0.
     """
     raw = key_argument(key)
     number = integer_in(os.fsencode(amount))

@@ -102,7 +102,13 @@ class _Survey(NamedTuple):
             start = usage.next
 
 
-@click.command("du", cls=Command)
+@click.command(
+    "du",
+    cls=Command,
+    epilog="While clients write, the lines need not add up.  With --json, a line "
+    'has "prefix" or "key", "depth", "count" and "bytes"; that of the '
+    'smaller children has "others" and "parent".',
+)
 @click.argument("prefix", default="")
 @click.option(
     "-d",
@@ -130,7 +136,7 @@ async def du(
     """
     Show the number of keys and bytes under PREFIX, largest first.
 
-    The bytes are those of the current keys and values, without their history.
+    The bytes exclude the history.
     """
     if not delimiter:
         raise click.UsageError("the delimiter is empty")

@@ -71,8 +71,7 @@ def export_keys(
     """
     Write all keys, or those that begin with PREFIX, as JSON Lines.
 
-    All keys are read at one revision.  Keys and values are text where they are UTF-8,
-    and Base64 otherwise.  `kvdbctl import` reads the result.
+    All keys are read at one revision.
     """
     wanted = key_argument(prefix, or_all=True)
     if revision is not None and time is not None:

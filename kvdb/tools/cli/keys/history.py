@@ -21,7 +21,14 @@ MAX_SHOWN_VALUE_BYTES: Final = 200
 """The bytes of each value that `history` shows on a terminal."""
 
 
-@click.command("history", cls=Command)
+@click.command(
+    "history",
+    cls=Command,
+    epilog="Each line has a revision, its time in UTC, put or delete, and the new "
+    "value.  The time is unknown if the change is older than the last "
+    "compaction, or was restored from etcd.  A terminal shows only the "
+    "beginning of a long value, and --json all of it.",
+)
 @click.argument("key")
 @click.option("--limit", type=Count(1), help="Maximum number of changes.")
 @click.option(
@@ -29,12 +36,7 @@ MAX_SHOWN_VALUE_BYTES: Final = 200
 )
 @stale_option
 def history(key: str, limit: int | None, before: int | None, stale: bool) -> Job:
-    """
-    Print the changes of a key, newest first.
-
-    Each line has a revision, its time in UTC, put or delete, and the new value.  A
-    deletion is marked as expired if the key's lease has run out.
-    """
+    """Print the changes of a key, newest first."""
     raw = key_argument(key)
 
     async def job(session: Session) -> None:

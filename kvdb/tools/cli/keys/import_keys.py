@@ -47,7 +47,17 @@ IMPORT_PROGRESS_SECONDS: Final = 5.0
 """Seconds between two progress lines of `import`."""
 
 
-@click.command("import", cls=Command)
+@click.command(
+    "import",
+    cls=Command,
+    epilog="SOURCE is the output of `kvdbctl export`, `consul kv export` or "
+    "`etcdctl get -w json`, a JSON, TOML 1.0, YAML or .env file, a "
+    "directory, the file or URL of a backup, or - for standard input.  If a"
+    " key is not written because it has a lease here, the exit status is 3.\n\n"
+    "SOURCE can also be the client URL, a snapshot or the data directory of"
+    " an etcd.  Revisions, leases and users are not copied.  To replace an "
+    "etcd, use `kvdbctl snapshot restore`, which keeps them.",
+)
 @click.argument("source", type=FILE_NAME)
 @click.option(
     "--format",
@@ -123,17 +133,8 @@ def import_keys(
     """
     Copy the keys of a file, a directory, a backup or an etcd into this cluster.
 
-    SOURCE is a file of `kvdbctl export`, `consul kv export` or `etcdctl get -w json`, a
-    JSON, TOML, YAML or .env file, a directory, the file or URL of a backup, or - for
-    standard input.  If any part of it is invalid, nothing is written.  Keys that have
-    the same value here are not written, so this can be repeated.  Keys with the prefix
-    that only this cluster has are reported, and deleted with --delete.  If a key is not
-    written because it has a lease here, the exit status is 3.
-
-    SOURCE can also be the client URL of a server of etcd's v3 API, for which the
-    options that begin with --source are, a file of `etcdctl snapshot save`, or the data
-    directory of a stopped etcd.  Revisions, leases and users are not copied.  To
-    replace an etcd, use `kvdbctl snapshot restore`, which keeps them.
+    If any part of SOURCE is invalid, nothing is written.  Unchanged keys are not
+    written, so you can repeat an import.
     """
     kind = None if format_name is None else Format(format_name)
     of_source = key_argument(prefix or "", or_all=True)

@@ -32,18 +32,16 @@ async def create(session: Session, ttl: int) -> None:
     session.result({"id": made, "ttl": ttl}, made)
 
 
-@lease.command("list")
+@lease.command(
+    "list",
+    epilog='With --json, the field "has_keys" says whether a lease has keys.',
+)
 @click.option(
     "--without-keys", is_flag=True, help="List only the leases that have no keys."
 )
 @short_job
 async def list_leases(session: Session, without_keys: bool) -> None:
-    """
-    List the leases, and say which have no keys.
-
-    On a terminal, the column KEYS says whether a lease has keys; with --json, the field
-    has_keys does.
-    """
+    """List the leases, and say which have no keys."""
     found = [one async for one in session.client.leases()]
     empty = [one for one in found if one.has_keys is False]
     listed = empty if without_keys else found
@@ -99,15 +97,16 @@ async def end(session: Session, lease: str) -> None:
     session.result({"id": lease}, "it has ended, and its keys are deleted")
 
 
-@lease.command("keep-alive")
+@lease.command(
+    "keep-alive",
+    epilog="An outage that is longer than the lease ends this command.  For a key "
+    "that returns by itself, use `kvdbctl run --register`.",
+)
 @_ID
 @reactor_job
 async def keep_alive(session: Session, lease: str) -> None:
     """
     Renew lease ID in time, until interrupted.  The exit status is 1 if it is lost.
-
-    An outage that is longer than the lease ends this command.  For a key that returns
-    by itself, use `kvdbctl run --register`.
     """
     async with session.client.keep_alive(lease) as kept:
         await kept.when_lost()

@@ -67,7 +67,14 @@ _TTL = click.option(
 )
 
 
-@click.command("lock", cls=WrapperCommand)
+@click.command(
+    "lock",
+    cls=WrapperCommand,
+    epilog="Options end at -- or at the first word of COMMAND.  If the lock is "
+    "lost, COMMAND and all that it started get SIGTERM, then SIGKILL.  "
+    "Signals such as SIGUSR1 are passed on to COMMAND.  The lock's value is"
+    " this host's name and process id, which `kvdbctl owner` shows.",
+)
 @click.argument("name")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @_TTL
@@ -92,15 +99,9 @@ def lock(
     """
     Wait for the lock NAME, and run COMMAND while it is held.
 
-    Options end at -- or at the first word of COMMAND, as in
-    `kvdbctl lock --wait 0 /jobs/daily -- ./job --all`.
-
-    The environment of COMMAND has KVDB_LOCK_REVISION, which is higher than that of all
-    earlier exclusive owners, KVDB_LOCK_KEY and KVDB_LOCK_LEASE.  If the lock is lost,
-    COMMAND and all that it started get SIGTERM, then SIGKILL.  Signals such as SIGUSR1
-    and SIGWINCH are passed on to COMMAND.
-
-    The lock's value is this host's name and process id, which `kvdbctl owner` shows.
+    COMMAND gets the variables KVDB_LOCK_KEY, KVDB_LOCK_LEASE and KVDB_LOCK_REVISION.
+    The last is a fencing token: it is higher than that of all earlier exclusive
+    holders.
     """
     raw = key_argument(name)
     if shutil.which(command[0]) is None:
@@ -283,9 +284,8 @@ def elect(name: str, value: str, ttl: int) -> Job:
     """
     Lead the election NAME until interrupted.
 
-    It waits until no earlier candidate is left, and prints a line once it leads.  VALUE
-    is what others read of the leader, for example its address.  If the leadership is
-    lost, for example because its key is deleted, the exit status is 1.
+    It prints a line once it leads, and exits with status 1 if it loses the leadership.
+    Others find VALUE, such as an address, in the oldest key below NAME/.
     """
     raw = key_argument(name)
     data = os.fsencode(value)

@@ -31,22 +31,21 @@ def shown_value(value: bytes) -> str:
     return escaped(value[:MAX_SHOWN_BYTES]) + more
 
 
-@click.command("owner", cls=Command)
+@click.command(
+    "owner",
+    cls=Command,
+    epilog="Contenders are listed in order.  The first holds the lock, or leads "
+    "the election, and a shared holder needs only shared ones ahead of it."
+    "  STATE is a dash for a semaphore, whose number of holders only its "
+    "programs know.  A semaphore whose holder has proclaimed a value can "
+    "look like an election.\n\n"
+    "For a queue, the counts are followed by the claimed jobs and their "
+    "workers.  A job without a lease was abandoned, and is about to return.",
+)
 @click.argument("name")
 @short_job
 async def owner(session: Session, name: str) -> None:
-    """
-    Show who holds or waits for the lock NAME, or works on the queue NAME.
-
-    Contenders are listed in their order.  The first holds a lock, or leads an election.
-    Readers are shown as shared, and hold the lock if only readers are ahead of them.
-    STATE says who holds and who waits.  It is a dash where the keys may be those of a
-    semaphore, whose number of holders is known only to the programs that use it.  If
-    a holder of a semaphore has proclaimed a value, it can look like an election.
-
-    For a queue, the counts are followed by the claimed jobs.  A job's value here is its
-    worker's identity.  A job without a lease was abandoned, and is about to return.
-    """
+    """Show who holds or waits for the lock NAME, or works on the queue NAME."""
     from kvdb.client.locks import without_mark
 
     raw = key_argument(name)

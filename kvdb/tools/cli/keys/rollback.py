@@ -94,7 +94,17 @@ class _Options:
     backup: str | None = None
 
 
-@click.command("rollback", cls=Command)
+@click.command(
+    "rollback",
+    cls=Command,
+    epilog="Keys with a lease are left alone by default, because a rollback could "
+    "take a lock from its holder, or revive one that is never released.\n\n"
+    "Without a terminal, or with --json, it writes only if you give --yes."
+    '  The fields "create", "update", "delete", "lease_ended", '
+    '"lease_live", "conflict" and "refused" of --json each have a "count" '
+    'and "keys".  "revision" is the revision returned to, and '
+    '"undo_revision" undoes the rollback.',
+)
 @click.argument("prefix", required=False)
 @click.option("--all", "all_keys", is_flag=True, help="Roll back all keys.")
 @click.option(
@@ -134,11 +144,9 @@ def rollback(
     """
     Return the keys that begin with PREFIX to an earlier revision or time.
 
-    Shows what would change, and asks.  Earlier values are written as new revisions, and
-    keys created since are deleted.  A key that changes after the preview is left alone.
-
-    With --from, the earlier keys come from a backup: from its newest state, or from
-    that of a continuous backup at --revision or --time.
+    It shows what would change, and asks.  Earlier values are written as new revisions,
+    and keys created since are deleted.  A key that changes after the preview is left
+    alone.
     """
     if (prefix is None) != all_keys:
         raise click.UsageError("requires either PREFIX or --all")

@@ -245,7 +245,12 @@ def _certificate_rows(
         yield "client", user, _expiry(issued), remark
 
 
-@cert.command("rotate-ca")
+@cert.command(
+    "rotate-ca",
+    epilog='Without "apply", each further call writes the files of the next step, '
+    "or exits with status 1 if a member has not finished the last one.  If "
+    "the CA has expired, this goes straight to the second step.",
+)
 @click.option(
     "--clients-updated",
     is_flag=True,
@@ -270,9 +275,6 @@ def rotate_ca(clients_updated: bool, wait: float, force: bool) -> int:
     Replace the CA without an outage.
 
     This writes the files of the first of three steps, and "apply" does the rest.
-    Without "apply", each further call checks that all members have finished the last
-    step, and writes the files of the next one.  If the CA has expired, this goes
-    straight to the second step.
     """
     with _administrator() as admin:
         step = rotation.current_step(admin)

@@ -26,7 +26,13 @@ from kvdb.tools.deploy.system import System, running_bin_dir
 from kvdb.tools.deploy.templates import CONFIG_FILE
 
 
-@click.command("install")
+@click.command(
+    "install",
+    epilog='DIRECTORY is a copy of one that "init" has written.  The command '
+    "creates the user kvdb, copies the files to /etc/kvdb, and enables "
+    "kvdb.service.  Run again, it installs new certificates without a "
+    "restart, and keeps the configuration.",
+)
 @click.argument("directory", type=FILE_NAME, required=False)
 @click.option(
     "--replace",
@@ -72,10 +78,7 @@ def install(
     """
     Install a machine's DIRECTORY on this machine, and start its member.
 
-    "apply" runs this command on each machine.  DIRECTORY is a copy of one that "init"
-    has written.  The command requires root and systemd.  It creates the user kvdb,
-    copies the files to /etc/kvdb, and enables kvdb.service.  Run again, it installs new
-    certificates without a restart, and keeps the configuration.
+    "apply" runs this on each machine.  It requires root and systemd.
     """
     if replace and keep_data:
         raise click.UsageError("--replace and --keep-data exclude each other")

@@ -45,7 +45,17 @@ def _folder(prefix: str) -> bytes:
     return key_argument(f"{prefix}/" if prefix[-1].isalnum() else prefix)
 
 
-@click.command("run", cls=WrapperCommand)
+@click.command(
+    "run",
+    cls=WrapperCommand,
+    epilog="Options end at -- or at the first word of COMMAND.\n\n"
+    "A variable that is already set wins, also over stored names that "
+    "differ only in case.  Those that systems set unasked, such as USER, "
+    "PATH, TZ and http_proxy, win only in their own spelling.  A stored key"
+    " wins over Kubernetes' NAME_PORT=tcp://... for a Service.\n\n"
+    "A systemd unit with Type=notify needs NotifyAccess=all under "
+    "--register.",
+)
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.option(
     "--env",
@@ -91,13 +101,9 @@ def run(
     """
     Run COMMAND with settings from keys, and register it while it runs.
 
-    Options end at -- or at the first word of COMMAND, as in
-    `kvdbctl run --env /config/web/ -- ./server --quiet`.  The key
-    /config/web/db/read-host then sets DB_READ_HOST.  A variable that is already set
-    wins.
-
-    The exit status is that of COMMAND, and signals are passed on to it.  An outage of
-    the cluster does not stop it, and its key returns by itself.
+    With `--env /config/web/`, the key /config/web/db/read-host sets DB_READ_HOST.  The
+    exit status is that of COMMAND, and signals are passed on to it.  An outage does not
+    stop it, and its key returns afterwards.
     """
     ttl_source = click.get_current_context().get_parameter_source("ttl")
     if not register and (check or ttl_source is not ParameterSource.DEFAULT):
