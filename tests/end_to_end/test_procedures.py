@@ -77,7 +77,8 @@ def test_two_sites(tmp_path: Path) -> None:
 
 
 def test_every_page_with_commands_is_named_by_a_test() -> None:
-    tests = "".join(path.read_text() for path in (ROOT / "tests").rglob("test_*.py"))
+    files = [*ROOT.glob("tests/**/test_*.py"), *ROOT.glob("tests/judges/*_page.py")]
+    tests = "".join(path.read_text() for path in files)
     for page in (ROOT / "docs").rglob("*.md"):
         path = str(page.relative_to(ROOT))
         if typed_headings(path):
