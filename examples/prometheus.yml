@@ -1,7 +1,7 @@
 # Prometheus configuration for a cluster, with the alerts in this directory.
 #
 # With TLS, add scheme: https and tls_config: {ca_file: ...}.  With access control, add
-# basic_auth: {username: ..., password_file: ...}; see docs/guides/accounts.md.
+# basic_auth: {username: ..., password_file: ...}; see docs/guides/monitoring.md.
 global:
   scrape_interval: 15s
 

@@ -11,8 +11,8 @@ Rules:
 * `kvdb.core.node.health.health_monitor` alone decides which conditions hold.
   Everything else asks `Health` for an ability, and does not look at the disk, the
   engine or the Raft core.
-* Every condition has a row in `EFFECTS`.  The table in docs/reference/messages.md is
-  generated from it, and tests/core/node/health/test_health.py checks every consumer.
+* Every condition has a row in `EFFECTS`.  The table in docs/guides/troubleshooting.md
+  is generated from it, and tests/core/node/health/test_health.py checks every consumer.
 """
 
 from __future__ import annotations
@@ -60,7 +60,9 @@ class Condition(enum.Enum):
     STORE_DAMAGED = "store-damaged"
     """A read has found corrupt data in the store."""
     DATA_GONE = "data-gone"
-    """Files of the log or the store were deleted or moved while the member ran."""
+    """Files of the log or the store were deleted or moved while the member ran.  It
+    notices within a few ticks, or when the engine opens them, and acknowledges writes
+    until then."""
     DISK_SLOW = "disk-slow"
     """A sync of the log has recently taken longer than an election timeout."""
     REFUSED = "refused"
@@ -71,7 +73,8 @@ class Condition(enum.Enum):
     or because its data has diverged, and is about to exit."""
     HELD_BACK = "held-back"
     """The member has no data, and does not found a cluster, because a member of its
-    list answers for another one."""
+    list answers for another one.  That ends when the other member accepts it or has
+    been silent for some seconds, or when a leader of its own cluster sends it data."""
     JOINING = "joining"
     """The member is a learner that the leader will promote to a voter."""
     OLD_FORMAT = "old-format"

@@ -36,38 +36,39 @@ class Example:
     One configuration of the guide.
 
     @ivar program: "nginx" or "haproxy".
-    @ivar position: its index among the page's blocks for that program.
-    @ivar commit: the commit whose guide has it; None for the working tree.
+    @ivar file: its name in examples/.
+    @ivar commit: in place of `file`, an earlier commit whose guide shows it.
     """
 
     program: str
-    position: int
     passes_tcp: bool
+    file: str = ""
     commit: str | None = None
 
     def text(self) -> str:
-        """The configuration as the guide shows it."""
-        return proxies.blocks(self.program, _page(self.commit))[self.position]
+        """The configuration as a user copies it."""
+        if self.commit is None:
+            return (proxies.EXAMPLES / self.file).read_text()
+        block = rf"(?ms)^```{self.program}\n(.*?)^```$"
+        return str(re.findall(block, _page(self.commit))[0])
 
 
 CURRENT: Final = {
-    "haproxy": Example("haproxy", 0, passes_tcp=True),
-    "nginx": Example("nginx", 0, passes_tcp=True),
-    "nginx-tls": Example("nginx", 1, passes_tcp=False),
+    "haproxy": Example("haproxy", passes_tcp=True, file="haproxy.cfg"),
+    "nginx": Example("nginx", passes_tcp=True, file="nginx-tcp.conf"),
+    "nginx-tls": Example("nginx", passes_tcp=False, file="nginx-tls.conf"),
 }
-"""The configurations that the guide shows."""
+"""The configurations to which the guide links."""
 
 EXAMPLES: Final = CURRENT | {
-    "haproxy-0.9.0": Example("haproxy", 0, passes_tcp=False, commit="fc37846"),
-    "nginx-0.9.0": Example("nginx", 0, passes_tcp=False, commit="fc37846"),
+    "haproxy-0.9.0": Example("haproxy", passes_tcp=False, commit="fc37846"),
+    "nginx-0.9.0": Example("nginx", passes_tcp=False, commit="fc37846"),
 }
 """The guide's configurations, and those that users of release 0.9.0 have copied."""
 
 
 @functools.cache
-def _page(commit: str | None) -> str:
-    if commit is None:
-        return (ROOT / PAGE).read_text()
+def _page(commit: str) -> str:
     command = ["git", "show", f"{commit}:{PAGE}"]
     shown = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if shown.returncode:

@@ -12,7 +12,6 @@ import enum
 import http.client
 import os
 import random
-import re
 import shutil
 from pathlib import Path
 
@@ -31,7 +30,6 @@ from tests.support.processes import local_cluster, until
 
 pytestmark = pytest.mark.slow
 
-MESSAGES = Path(__file__).parents[2] / "docs/reference/messages.md"
 OPTIONS = ("--rejoin", "--tick=30")  # most of a case's time is spent on timers
 VALUES = {f"key-{n}": random.Random(n).randbytes(1500) for n in range(30)}
 DAMAGED = 3
@@ -39,6 +37,14 @@ DAMAGED = 3
 
 FAILED_STARTS = 3
 """The exits in a row after which a member counts as refused."""
+
+REFUSALS = (
+    "unsupported format_version",
+    "they are parts of different data directories",
+    "is not named like a file of the log",
+    "/moves is damaged",
+)
+"""Parts of the last lines with which a refused member explains its exit."""
 
 
 class Outcome(enum.Enum):
@@ -254,14 +260,6 @@ def copy_sparsely(source, target):
     os.truncate(target, len(content))
 
 
-def listed_refusals():
-    """Yield a pattern for each message in the manual with which a member exits."""
-    section = MESSAGES.read_text().partition("## A member does not start")[2]
-    for row in re.findall(r"^\| (.*?) \|", section.partition("\n## ")[0], re.MULTILINE):
-        for message in re.findall(r'"(.*?)"', row):
-            yield ".*".join(map(re.escape, re.split(r"\.\.\.|\b[A-Z]\b", message)))
-
-
 def check(cluster, damage, expected):
     directory, node = cluster.directory, cluster.nodes[DAMAGED]
     shutil.rmtree(directory / "data", ignore_errors=True)
@@ -302,7 +300,7 @@ def check(cluster, damage, expected):
         assert bool(copies()) == (outcome is REJOINS)
         if outcome is REFUSED:
             last = node.log.splitlines()[-1]
-            assert any(re.search(one, last) for one in listed_refusals()), last
+            assert any(one in last for one in REFUSALS), last
             survivor = cluster.nodes[1]
             survivor.wait_ready()
             assert {key: survivor.get(key) for key in VALUES} == VALUES

@@ -55,7 +55,7 @@ def test_scraping_and_a_forgotten_password(shell: Shell) -> None:
         refused = Step(f"umask 022; {loss}; ! {read.command}", ANYTHING)
         shell.type([ADMIN, refused, *reset, read, is_private])
 
-    [change, *_] = steps_of("docs/guides/accounts.md", "Change or remove a user")
+    [change, *_] = steps_of("docs/guides/access.md", "Change or remove a user")
     for_root = change.command.replace("ann.password", password).replace("ann", "root")
     shell.type([ADMIN, Step(f"umask 022; {for_root}", ANYTHING), read, is_private])
 

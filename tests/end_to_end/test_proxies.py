@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import socket
 import ssl
@@ -22,7 +23,6 @@ import grpc
 import pytest
 from attrs import evolve
 
-from benchmarks.proxies import GUIDE, blocks
 from kvdb.api.etcd.messages import (
     LockRequest,
     PutRequest,
@@ -45,6 +45,7 @@ from tests.end_to_end.proxies import (
     Proxy,
     running_proxy,
 )
+from tests.support import ROOT
 from tests.support.certificates import Authority, Pair
 from tests.support.grpc_methods import method
 from tests.support.processes import PATIENCE, LocalCluster, Process, free_ports, until
@@ -196,9 +197,8 @@ def grpc_watch(stack: ExitStack, proxy: Proxy, key: str) -> Any:
 
 
 def test_each_configuration_of_the_guide_is_tested() -> None:
-    page = GUIDE.read_text()
-    shown = [*blocks("haproxy", page), *blocks("nginx", page)]
-    assert shown == [example.text() for example in CURRENT.values()]
+    linked = re.findall(r"\(\.\./\.\./examples/(.+?)\)", (ROOT / PAGE).read_text())
+    assert set(linked) == {example.file for example in CURRENT.values()}
 
 
 def test_keys(proxy: Proxy) -> None:

@@ -46,7 +46,7 @@ class Copies:
 
     def warnings(self) -> Iterator[str]:
         """Yield a warning for each copy."""
-        page = manual_page("guides/rejoin.md", "Kept copies")
+        page = manual_page("guides/troubleshooting.md", "Kept copies")
         for path in self._paths:
             word = shell_word(path)
             # Where the log or the store is a volume, a copy has only that part.

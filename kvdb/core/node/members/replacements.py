@@ -337,5 +337,5 @@ class Replacements:
                 yield (
                     f"member {node} at {one.url} had lost its data, and was replaced"
                     f"{successor} at {exact_utc(one.time_ms)}: check its disk, and see"
-                    f" {manual_page('guides/rejoin.md')}"
+                    f" {manual_page('guides/troubleshooting.md')}"
                 )

@@ -7,8 +7,8 @@ The cases by which a member rules on the data directory of a process with `--rej
 
 Rules:
 
-* The first case that applies counts.  The table in docs/reference/options.md is
-  generated from `CASES`, and tests/core/node/members/test_rulings.py checks each row.
+* The first case that applies counts.  tests/core/node/members/test_rulings.py checks
+  each of the `CASES`.
 * A process is told to give up data only if the cluster has recorded each instance id in
   its directory for that peer URL.
 * Nothing here changes anything: `kvdb.core.node.members.replacements` acts on the
@@ -103,7 +103,7 @@ class Case:
     """
     One row of the table of rulings.
 
-    @ivar meaning: when the case applies, as a sentence of the manual.
+    @ivar meaning: when the case applies, as a sentence.
     """
 
     name: str
