@@ -18,7 +18,8 @@ WORKDIR /var/lib/kvdb
 VOLUME /var/lib/kvdb
 EXPOSE 12379 12380
 # Whether the process responds, asked directly even if HTTP_PROXY is set.
-# With TLS or another port, replace or disable it.
+# It ignores the majority, which a restart would not bring back.  With TLS or another
+# port, replace or disable it.  Podman keeps it only in a build with --format docker.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=5m \
     CMD ["python", "-c", "import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:12380/_/live', timeout=4)"]
 ENTRYPOINT ["kvdb"]

@@ -1,6 +1,6 @@
 # Three members without TLS or accounts, so every pod can read and write all keys;
 # kubernetes-tls.yaml has both.  Before you apply it, build the image from Containerfile,
-# push it to a registry, and set its name below.  See docs/guides/kubernetes.md.
+# push it to a registry, and set its name below.  See docs/guides/containers.md.
 
 # Gives each pod a DNS name at which the other members reach it, even before it is ready.
 apiVersion: v1
@@ -98,7 +98,8 @@ spec:
           ports:
             - {name: peers, containerPort: 12379}
             - {name: clients, containerPort: 12380}
-          # Go on serving until the Service routes no new connections here.
+          # Go on serving until the Service routes no new connections here.  If your load
+          # balancer takes longer, raise this delay and terminationGracePeriodSeconds.
           lifecycle:
             preStop:
               exec: {command: [sleep, "10"]}

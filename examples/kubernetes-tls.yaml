@@ -1,6 +1,6 @@
 # Three members with TLS and accounts.  Before you apply it, create the Secret kvdb, build
 # the image from Containerfile, push it to a registry, and set its name below.
-# See docs/guides/kubernetes.md.
+# See docs/guides/containers.md.
 
 # Gives each pod a DNS name at which the other members reach it, even before it is ready.
 apiVersion: v1
@@ -109,7 +109,8 @@ spec:
           ports:
             - {name: peers, containerPort: 12379}
             - {name: clients, containerPort: 12380}
-          # Go on serving until the Service routes no new connections here.
+          # Go on serving until the Service routes no new connections here.  If your load
+          # balancer takes longer, raise this delay and terminationGracePeriodSeconds.
           lifecycle:
             preStop:
               exec: {command: [sleep, "10"]}

@@ -1,5 +1,5 @@
 """
-Builds the image, and types the guides on containers and Kubernetes, with Podman.
+Builds the image, and types docs/guides/containers.md, with Podman.
 
     images.py      makes a stand-in for the base image, and builds kvdb's images on it
     engine.py      runs Podman in namespaces of its own, as `docker`

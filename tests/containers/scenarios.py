@@ -29,7 +29,7 @@ def image(site):
 
 def compose(site):
     """The members of compose.yaml lose data, get new addresses, and are restored."""
-    assert "hello" in site.type(*guide("Run in containers"))
+    assert "hello" in site.type(*guide("Start with Compose"))
     _lose_compose_volume(site)
     _corrupt_volume(site)
     # Another network takes the subnet that Compose has given up.
@@ -37,7 +37,7 @@ def compose(site):
         site,
         "docker compose down; docker network create other; docker compose up --wait",
     )
-    save, restore, start = guide("Back up and restore")
+    save, restore, start = guide("Back up and restore with Compose")
     _restore(site, save, restore + start)
     assert (volume_path("kvdb_kvdb1") / "data.~1~").is_dir()
     _restore(site, save, f"docker compose down --volumes\n{restore}{start}")
@@ -45,7 +45,7 @@ def compose(site):
 
 def kubernetes(site):
     """The pods grow and shrink, lose a volume, get new addresses and are restored."""
-    site.type(*guide("Run without TLS or accounts"))
+    site.type(*guide("Run without TLS or authentication"))
     grow, shrink = guide("Change the number of pods")
     with site.step("a fourth pod is added", count=4):
         site.type(grow)
@@ -61,24 +61,24 @@ def kubernetes(site):
 def old_compose(site):
     """The volumes of the compose.yaml of 0.12.0 serve the current one."""
     images.use_checkout(images.RELEASED_TREE, images.RELEASED, CHECKOUT)
-    site.type(*guide("Run in containers"))
+    site.type(*guide("Start with Compose"))
     with site.step("the current checkout"):
         images.use_checkout(ROOT, images.CURRENT, CHECKOUT)
-        site.type(*guide("Run in containers"))
+        site.type(*guide("Start with Compose"))
     _lose_compose_volume(site)
 
 
 def old_kubernetes(site):
     """The ConfigMap and the volumes of 0.12.0 serve the current image and manifest."""
     images.use_checkout(images.RELEASED_TREE, images.RELEASED, CHECKOUT)
-    site.type(*guide("Run without TLS or accounts"))
+    site.type(*guide("Run without TLS or authentication"))
     upgrade, _ = guide("Upgrade the pods")
     with site.step("the current image with the old ConfigMap"):
         site.type(upgrade.replace("REGISTRY/kvdb:NEW", images.CURRENT))
     _lose_pod_volume(site)
     with site.step("the current manifest"):
         images.use_checkout(ROOT, images.CURRENT, CHECKOUT)
-        site.type(*guide("Run without TLS or accounts"))
+        site.type(*guide("Run without TLS or authentication"))
 
 
 @contextmanager

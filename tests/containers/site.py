@@ -19,16 +19,15 @@ from tests.support.processes import ask, until
 CHECKOUT = DIRECTORY / "checkout"
 """The directory in which commands are typed."""
 
-GUIDES = ("containers", "kubernetes")
+GUIDE = ROOT / "docs/guides/containers.md"
 URLS = [f"http://127.0.0.1:{number}2380" for number in (1, 2, 3, 4)]
 HEALING_SECONDS = 120
 WRITER_PAUSE_SECONDS = 0.05
 
 
 def guide(heading):
-    """Return the blocks of commands under a heading of a guide, as shell scripts."""
-    page = "".join((ROOT / f"docs/guides/{name}.md").read_text() for name in GUIDES)
-    page = re.sub(r"^```.*?^```\n", "", page, flags=re.M | re.S)
+    """Return the blocks of commands under a heading of the guide, as shell scripts."""
+    page = re.sub(r"^```.*?^```\n", "", GUIDE.read_text(), flags=re.M | re.S)
     [section] = re.findall(rf"^#+ {heading}\n(.*?)(?=^#|\Z)", page, re.M | re.S)
     blocks = map(textwrap.dedent, re.findall(r"(?:^    .*\n)+", section, re.M))
     # A block with prompts also shows output.
