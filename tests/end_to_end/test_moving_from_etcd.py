@@ -1,6 +1,6 @@
 """
-The commands of docs/guides/etcd/rehearse.md work as shown, and what clients hold from
-before a move is still valid after it.
+examples/rehearse-etcd-move.sh works, and what clients hold from before a move is still
+valid after it.
 """
 
 from __future__ import annotations
@@ -14,10 +14,11 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.console_docs import Shell, steps_of
+from tests.support import ROOT
+from tests.support.console_docs import Shell, Step
 from tests.support.processes import PATIENCE, ask, free_ports, until
 
-PAGE = "docs/guides/etcd/rehearse.md"
+SCRIPT = ROOT / "examples/rehearse-etcd-move.sh"
 
 SHORT_TTL = 15
 """Seconds; long enough that the lease does not expire before the move is compared."""
@@ -111,20 +112,21 @@ class Program:
     reason="etcd is not installed (Debian: etcd-server)",
 )
 def test_moving_from_etcd_and_back(tmp_path):
-    clients, old, new, etcd_peer, kvdb_peer = free_ports(5)
-    addresses = {
-        "CLIENTS=2379 OLD=2479 NEW=2579": f"CLIENTS={clients} OLD={old} NEW={new}",
-        "127.0.0.1:2380": f"127.0.0.1:{etcd_peer}",
-        "127.0.0.1:12379": f"127.0.0.1:{kvdb_peer}",
-    }
-    shell, program = Shell(tmp_path, addresses), Program(clients)
+    names = ("CLIENTS", "OLD", "NEW", "ETCD_PEER_PORT", "KVDB_PEER_PORT")
+    ports = dict(zip(names, map(str, free_ports(len(names))), strict=True))
+    shell, program = Shell(tmp_path, {}, ports), Program(ports["CLIENTS"])
 
-    def follow(heading):
-        shell.type(steps_of(PAGE, "Define the commands") + steps_of(PAGE, heading))
+    def run(step, *output, status=0):
+        shell.type([Step(f"bash '{SCRIPT}' {step}", list(output))], status=status)
 
+    moved = ("...", "equal at revision ...", "red")
     try:
-        follow("An etcd to move")
-        program.check_across("in", lambda: follow("From etcd to kvdb"))
-        program.check_across("back", lambda: follow("From kvdb back to etcd"))
+        run("to-kvdb", "Run the step start first.", status=1)
+        run("start", "OK")
+        run("start", "etcd is already running.", status=1)
+        program.check_across("in", lambda: run("to-kvdb", *moved))
+        program.check_across("back", lambda: run("to-etcd", *moved))
+        run("stop")
+        assert not list(tmp_path.glob("*.pid"))
     finally:
         shell.end()

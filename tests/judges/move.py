@@ -1,6 +1,6 @@
 """
 A control plane of Kubernetes keeps running while its store moves from etcd to kvdb and
-back, by the steps of docs/guides/etcd/move.md.
+back, by the steps of docs/guides/etcd.md.
 
 Whether anything lists again is observed in three places: the API server's audit log
 for the informers of the controller manager and the scheduler, its metrics for its own

@@ -50,7 +50,4 @@ def test_commands(member: Member, section: Callable[[Etcdctl], None]) -> None:
 
 def test_the_page_as_typed(member: Member, tmp_path: Path) -> None:
     ports = dict.fromkeys(("12380", "22380", "32380"), str(member.port))
-    page = "docs/guides/etcd/programs.md"
-    shell = Shell(tmp_path, ports)
-    for heading in ("etcdctl", "JSON"):
-        shell.type(steps_of(page, heading))
+    Shell(tmp_path, ports).type(steps_of("docs/guides/etcd.md", "Connect a client"))
