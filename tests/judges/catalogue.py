@@ -20,6 +20,7 @@ from typing import Final
 from attrs import define, evolve, field, frozen
 
 from tests.judges import (
+    consul_page,
     control_plane,
     coredns,
     dynamo,
@@ -200,9 +201,16 @@ def with_traefik(bench: Bench) -> Checks:
 
 
 def with_coredns(bench: Bench) -> Checks:
-    """A name server; release 1.8 has the Go client 3.5.0."""
+    """A name server, and the guide that uses it; 1.8 has the Go client 3.5.0."""
     program = from_conda_forge("coredns", bench.kept / "coredns-1.8", "coredns=1.8")
-    return bench.on_cluster(coredns.judge, program)
+    installed("dig", "bind9-dnsutils")
+    checks = bench.on_cluster(coredns.judge, program)
+    try:
+        consul_page.judge(bench.directory / "consul", checks, program)
+    except Exception as error:
+        traceback.print_exc()
+        checks.check(RUNS_TO_ITS_END, False, repr(error))
+    return checks
 
 
 def with_dynamo(bench: Bench) -> Checks:
@@ -297,7 +305,7 @@ JUDGES: Final = (
     Judge("etcd3gw", etcd3gw, 40),
     Judge("tooz", tooz, 82),
     Judge("traefik", with_traefik, 11),
-    Judge("coredns", with_coredns, 13),
+    Judge("coredns", with_coredns, 25),
     Judge("dynamo", with_dynamo, 7),
     Judge("patroni-etcd3", patroni_client, 26),
     Judge("patroni", with_patroni, 13),
