@@ -1,5 +1,5 @@
 """
-Detection of truncated or damaged backups (docs/internals/backup-format.md).
+Detection of truncated or damaged backups (docs/internals/formats.md).
 
 The last 36 bytes of a backup are four zeros and the SHA-256 of everything before them.
 They are checked while the backup is received; its contents are not interpreted here.

@@ -1,5 +1,5 @@
 """
-The stored forms of backups (docs/internals/backup-format.md): the backup file, and the
+The stored forms of backups (docs/internals/formats.md): the backup file, and the
 continuous backup, which consists of such files and of segments of the Raft log.  Begin
 with `file_format`, and then read `place` and `writer`.
 

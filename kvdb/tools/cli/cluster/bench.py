@@ -1,7 +1,7 @@
 """
 `bench`: a quick measurement of writes and reads per second.
 
-For comparisons use `make bench` (docs/internals/benchmarks.md): a single client in
+For comparisons use `make bench` (docs/reference/performance.md): a single client in
 Python is saturated long before a cluster is.
 """
 
