@@ -34,6 +34,9 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 `report`               tables, JSON, Markdown
 ======================  =========================================================
 
+These measurements run alone, as `python -m benchmarks.NAME`: `backup`, `export`,
+`etcd_restore`, `option_cost` and `flood.large_reads`.
+
 A store or cell whose programs are missing is skipped, which fails a run with
 `--baseline`. docs/reference/performance.md lists the programs.
 
