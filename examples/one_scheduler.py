@@ -10,7 +10,9 @@ run this in `examples/`::
     curl http://127.0.0.1:8000/
 
 Kill the worker that sends the reports, and another one takes over after about
-`TAKEOVER_SECONDS`.  Jobs that are due in between are skipped.
+`TAKEOVER_SECONDS`.  Jobs that are due in between are skipped.  A job is not interrupted
+when its worker loses the leadership.  If two runs must never overlap, fence its writes
+with `leadership.key` and `leadership.revision`.
 
 gunicorn's master process embeds a kvdb member.  To have one scheduler among several
 machines, set `KVDB_ENDPOINTS` on each of them to the members of one cluster instead.
