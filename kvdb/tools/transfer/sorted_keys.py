@@ -3,7 +3,7 @@ A sorted set of keys with their values, for more keys than fit in memory.
 
 The keys are kept in a temporary SQLite database.  SQLite creates its file only when the
 cache overflows, lets only the owner read it, and unlinks it at once, so that nothing
-remains of it even after a kill.
+remains of it even after a kill.  The file is in `$TMPDIR`, by default `/var/tmp`.
 """
 
 from __future__ import annotations

@@ -73,7 +73,9 @@ _TTL = click.option(
     epilog="Options end at -- or at the first word of COMMAND.  If the lock is "
     "lost, COMMAND and all that it started get SIGTERM, then SIGKILL.  "
     "Signals such as SIGUSR1 are passed on to COMMAND.  The lock's value is"
-    " this host's name and process id, which `kvdbctl owner` shows.",
+    " this host's name and process id, which `kvdbctl owner` shows.\n\n"
+    "After an outage that outlasts its lease, a waiting command goes to the end of"
+    " the queue.",
 )
 @click.argument("name")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)

@@ -53,8 +53,10 @@ def _folder(prefix: str) -> bytes:
     "differ only in case.  Those that systems set unasked, such as USER, "
     "PATH, TZ and http_proxy, win only in their own spelling.  A stored key"
     " wins over Kubernetes' NAME_PORT=tcp://... for a Service.\n\n"
-    "A systemd unit with Type=notify needs NotifyAccess=all under "
-    "--register.",
+    "Under --register, SIGTERM goes to COMMAND's own process, so that it can drain "
+    "its workers.  They get SIGTERM once it has exited.  To end a shutdown that takes "
+    "too long, kill kvdbctl with SIGKILL, which kills them all.  A systemd unit with "
+    "Type=notify needs NotifyAccess=all.",
 )
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.option(
