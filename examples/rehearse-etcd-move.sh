@@ -12,6 +12,7 @@
 set -euo pipefail
 umask 077  # snapshots and listings contain every value
 export ETCDCTL_API=3
+unset ETCDCTL_ENDPOINTS  # etcdctl refuses --endpoints beside it
 
 # Programs know only the port CLIENTS.  During a move, the old cluster listens on OLD and
 # the new one on NEW, so that no program can write to either.  The defaults avoid the
@@ -34,8 +35,10 @@ launch() {  # SERVER PORT OPTION...
     if is_running "$1"; then fail "$1 is already running."; fi
     "$1" "${@:3}" >>"$1.log" 2>&1 &
     echo $! >"$1.pid"
-    until ctl "$2" --command-timeout 1s get x >/dev/null 2>&1; do
+    local deadline=$((SECONDS + 120)) error
+    until error=$(ctl "$2" --command-timeout 1s get x 2>&1); do
         is_running "$1" || fail "$1 has not started: see $1.log."
+        [ $SECONDS -lt $deadline ] || fail "$1 does not serve after two minutes: $error"
         sleep 0.1
     done
 }

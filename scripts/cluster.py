@@ -277,3 +277,5 @@ if __name__ == "__main__":
     except KeyboardInterrupt:
         print("\ninterrupted; make stop stops what was started")
         sys.exit(130)
+    except BrokenPipeError:  # as in `make run | head`
+        os._exit(128 + signal.SIGPIPE)
