@@ -10,9 +10,18 @@ import shutil
 import signal
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
-from benchmarks.flood.cells import CELLS, HEADER, Cell, invalid_row, select
+from benchmarks.flood.cells import (
+    CELLS,
+    HEADER,
+    MAX_FLOODS,
+    NO_OVERLOAD,
+    Cell,
+    invalid_row,
+    select,
+)
 from benchmarks.flood.check import TTL_SECONDS, measure, prepare_machine, say
 from benchmarks.goload import Goload
 from benchmarks.process import Failed
@@ -33,7 +42,9 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     )
     add_system("--etcd", action="store_true", help="check the etcd on PATH")
     add("--etcd-percent", type=int, default=60, help="of the time for which etcd runs")
-    add("--factor", type=float, default=2, help="the flood's multiple of the capacity")
+    add(
+        "--factor", type=float, default=2, help="the first flood's multiple of capacity"
+    )
     add("--seconds", type=int, default=15, help="the duration of the flood")
     add("--logs", type=Path, default="build/flood", help="for the logs of failed cells")
     options = parser.parse_args(arguments)
@@ -68,24 +79,32 @@ def main(arguments: list[str] | None = None) -> int:
             sys.stderr.write(f"error: {problem}\n")
             return 2
         say("\n\n".join([*kind(directory, goload).notes(), HEADER]))
-        failures = sum(
-            not _check(cell, kind(fresh_directory(directory, "cell"), goload), options)
-            for cell in options.cells
-        )
+
+        def new_cluster() -> HttpCluster:
+            return kind(fresh_directory(directory, "cell"), goload)
+
+        failures = sum(not _check(cell, new_cluster, options) for cell in options.cells)
     if failures:
         say(f"\n{failures} of {len(options.cells)} failed; logs are in {options.logs}")
     return 1 if failures else 0
 
 
-def _check(cell: Cell, cluster: HttpCluster, options: argparse.Namespace) -> bool:
+def _check(
+    cell: Cell, new_cluster: Callable[[], HttpCluster], options: argparse.Namespace
+) -> bool:
     """Print a cell's row, keep its logs if it fails, and return whether it passed."""
     share = options.etcd_percent / 100 if options.etcd else 1
-    try:
-        outcome = measure(cell, cluster, options.factor, options.seconds, share)
-    except Failed as error:
-        row, has_passed = invalid_row(cell, str(error)), False
-    else:
+    for number in range(MAX_FLOODS):
+        cluster, factor = new_cluster(), options.factor * 2**number
+        try:
+            outcome = measure(cell, cluster, factor, options.seconds, share)
+        except Failed as error:
+            row, has_passed = invalid_row(cell, str(error)), False
+            break
         row, has_passed = outcome.row(cell), not outcome.problems(cell)
+        # Any other problem counts, so that no failure is ever tried again.
+        if outcome.problems(cell) != [NO_OVERLOAD]:
+            break
     say(row)
     if not has_passed:
         logs = options.logs / cluster.name / cell.name

@@ -14,6 +14,7 @@ A cell has these steps.  Its requests have a timeout of 10 s, and are not retrie
 2. A closed loop doubles its callers, and the best number measures the capacity.
 3. An open loop offers half the capacity for 5 s, of which nothing may fail.
 4. It offers `--factor` times the capacity for `--seconds`, and abandons its requests.
+   If the cluster serves nearly all of that, the cell is repeated with twice the load.
 5. Probes send puts and gets until three seconds in a row are normal: all probes succeed
    within twice their longest time on the idle cluster, plus 0.3 s.
 
