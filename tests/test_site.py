@@ -19,7 +19,7 @@ SITE = "http://127.0.0.1/manual/"
 """Where the browser believes the site to be.  No request leaves the browser."""
 
 SEARCHES = {
-    "rollback": "docs/guides/undo.html",
+    "rollback": "docs/guides/restore.html",
     "Client.lock": "docs/reference/python-api.html",
     "--history": "docs/reference/options.html",
 }
