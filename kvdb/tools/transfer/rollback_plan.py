@@ -150,7 +150,11 @@ async def _few_changes(
         # A watch may begin one revision before the oldest that can be listed, and may
         # name a key that is too long to begin a page.  This read fails in both cases.
         longest = max(keys, key=len, default=None)
-        await anext(client.pages(prefix, start=longest, page_keys=1, revision=earlier))
+        pages = client.pages(prefix, start=longest, page_keys=1, revision=earlier)
+        # The endpoints may lead to two clusters, and the other's history names no key
+        # that has changed here.
+        if not watch._is_of_cluster((await anext(pages)).fingerprint):
+            return None, count
     except ClientError:
         return None, 0  # the whole comparison reports what the user must know
     return sorted(keys), count

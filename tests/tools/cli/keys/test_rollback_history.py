@@ -7,6 +7,7 @@ import pytest
 from kvdb.client.errors import Unavailable
 from kvdb.client.operations import changed_keys
 from kvdb.client.watch import Watch
+from kvdb.common.fingerprint import fingerprint_of
 from kvdb.common.key_range import with_prefix
 from kvdb.core.store.commands import Delete, EndLease, GrantLease, Put
 from kvdb.core.store.transaction import DeleteKeys, Transaction
@@ -130,7 +131,9 @@ def test_a_revision_after_the_current_one(shell, monkeypatch):
     assert len(plans(shell, monkeypatch, later, current=current)[1]) == 1
 
 
-@pytest.mark.parametrize("fault", ["refused", "silent", "long key", "many changes"])
+@pytest.mark.parametrize(
+    "fault", ["refused", "silent", "other cluster", "long key", "many changes"]
+)
 def test_all_keys_are_compared_if_the_history_does_not_help(shell, monkeypatch, fault):
     async def refuse(_):
         raise Unavailable("too many watches")
@@ -141,6 +144,14 @@ def test_all_keys_are_compared_if_the_history_does_not_help(shell, monkeypatch, 
         monkeypatch.setattr(Watch, "_connect", refuse)
     elif fault == "silent":
         monkeypatch.setattr(Watch, "_handle", lambda *_: None)
+    elif fault == "other cluster":
+        connected = Watch._connected
+
+        def elsewhere(watch, *opened):
+            connected(watch, *opened)
+            watch._fingerprint = fingerprint_of(0xBAD, {1: 1})
+
+        monkeypatch.setattr(Watch, "_connected", elsewhere)
     elif fault == "long key":
         apply(shell, Put(b"/a/" + b"x" * 5000, b""))
     else:
