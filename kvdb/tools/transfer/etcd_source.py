@@ -115,17 +115,12 @@ class EtcdSource:
                 "revision": revision,
             }
             try:
-                size, response = await self._call("kv/range", request)
+                size, page, more = await self._range(request, revision)
             except _PageTooLong as error:
                 if limit == 1:
                     raise self._unexpected(str(error)) from error
                 limit = max(1, limit // 10)
                 continue
-            try:
-                page = _page_of(response, revision)
-                more = response.get("more", False) is True
-            except (AttributeError, KeyError, TypeError, ValueError):
-                raise self._unexpected("the response is not one of etcd") from None
             yield page
             if not more:
                 return
@@ -136,6 +131,29 @@ class EtcdSource:
                 limit = max(1, limit // 2)
             elif 2 * size < ETCD_PAGE_BYTES:
                 limit = min(2 * limit, MAX_PAGE_KEYS)
+
+    async def edges(self, prefix: bytes) -> list[SourceKey]:
+        """
+        A few keys that begin with `prefix`.  If any such key goes on with another byte
+        than a slash, one of these does.
+        """
+        end, found = with_prefix(prefix).high or b"\0", list[SourceKey]()
+        # Those keys sort before and after the directory; "0" is the byte after "/".
+        for start in (prefix or b"\0", prefix + b"0"):
+            request = {"key": start, "range_end": end, "limit": 2, "keys_only": True}
+            _, page, _ = await self._range(request, 0)
+            found += page.entries
+        return found
+
+    async def _range(
+        self, request: dict[str, Any], revision: int
+    ) -> tuple[int, SourcePage, bool]:
+        """Read a range, and return its bytes, its keys, and whether more follow."""
+        size, response = await self._call("kv/range", request)
+        try:
+            return size, _page_of(response, revision), response.get("more") is True
+        except (AttributeError, KeyError, TypeError, ValueError):
+            raise self._unexpected("the response is not one of etcd") from None
 
     async def _call(
         self, path: str, request: dict[str, Any]

@@ -15,6 +15,7 @@ from typing import BinaryIO, Final
 
 from attrs import frozen
 
+from kvdb.client.errors import Refused
 from kvdb.common.escaping import escaped, shell_word
 from kvdb.common.json_fields import MAX_SHOWN_NAME
 from kvdb.tools.transfer.caller import Caller
@@ -172,19 +173,19 @@ async def _check_limits(
 
 
 async def protect_neighbours(
-    session: Caller, selection: Selection, keys: SortedKeys
+    session: Caller, selection: Selection, keys: Iterable[SourceKey]
 ) -> None:
     """
     Refuse to make the prefix /app match `keys` if they all go under /app/, and the
     cluster has a key such as /apple.  The user has most likely left out the slash.
 
-    @raise InvalidInput: `--delete` would delete such a key.
+    @raise Refused: `--delete` would delete such a key.
     """
     prefix = selection.dest_prefix
-    if not prefix or prefix.endswith(b"/") or not len(keys):
+    if not prefix or prefix.endswith(b"/"):
         return
-    rests = (one.key[len(selection.prefix) :] for one in keys)
-    if any(rest and not rest.startswith(b"/") for rest in rests):
+    following = {one.key[len(selection.prefix) :][:1] for one in keys}
+    if not following or following - {b"", b"/"}:
         return
     # The neighbours sort before and after the directory; "0" is the byte after "/".
     for start in (prefix + b"\0", prefix + b"0"):
@@ -194,9 +195,10 @@ async def protect_neighbours(
                 options = "--prefix " + shell_word(selection.prefix + b"/")
                 if prefix != selection.prefix:
                     options += " --dest-prefix " + shell_word(prefix + b"/")
-                raise InvalidInput(
-                    f"its keys go under {escaped(prefix)}/, but --delete would also"
-                    f" delete {escaped(one.key)}: use {options}"
+                raise Refused(
+                    f"the source's keys go under {escaped(prefix)}/, but --delete would"
+                    f" also delete {escaped(one.key)}: use {options}",
+                    hint="Nothing was written.",
                 )
 
 

@@ -217,7 +217,7 @@ async def open_stored(
     @raise Refused: the source is invalid; the message says where.
     """
     keys = cleanup.enter_context(sorted_keys())
-    found: Iterable[Located]
+    found: Iterable[Located] = ()
     revision = 0
     try:
         with ExitStack() as reading:
@@ -258,8 +258,8 @@ async def open_stored(
                         for entry in page:
                             keys.put(entry)
                         await session.sleep(0)
-                    return ValidatedKeys(keys, revision)
-                found = (Located(escaped(one.key), one) for one in entries)
+                else:
+                    found = (Located(escaped(one.key), one) for one in entries)
             elif stored.file is None:
                 found = _read_tree(session, stored)
             elif stored.kind is Format.ENV:

@@ -37,7 +37,7 @@ from kvdb.tools.cli.runtime.session import Job, Session
 from kvdb.tools.cli.runtime.signals import exiting_at_signals
 from kvdb.tools.cli.runtime.source_options import hash_option
 from kvdb.tools.transfer.etcd_source import EtcdSource
-from kvdb.tools.transfer.file_source import Selection
+from kvdb.tools.transfer.file_source import Selection, protect_neighbours
 from kvdb.tools.transfer.formats.detection import Format
 from kvdb.tools.transfer.import_sources import find_stored, is_server, open_stored
 from kvdb.tools.transfer.importer import Summary, run_import
@@ -240,6 +240,9 @@ def import_keys(
         _tell_format(session, url, Format.ETCD)
         chosen = Selection.of(Format.ETCD, of_source, of_copy, leased)
         try:
+            if delete:
+                edges = await server.edges(chosen.prefix)
+                await protect_neighbours(session, chosen, edges)
             return await copy(session, server, Format.ETCD, chosen)
         finally:
             await transport.close()

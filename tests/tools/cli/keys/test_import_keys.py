@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import io
 import json
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,6 +21,7 @@ from kvdb.client.errors import (
 )
 from kvdb.client.network.transport import HTTPTransport
 from kvdb.client.testing import FakeCluster
+from kvdb.tools.cli.keys import import_keys
 from kvdb.tools.cli.keys.import_keys import copy_keys, tell
 from kvdb.tools.cli.runtime.session import Session
 from kvdb.tools.transfer.etcd_source import EtcdSource
@@ -420,3 +423,26 @@ async def test_a_real_etcd_with_users() -> None:
             await transport.close()
             await session.client.close()
             await here.close()
+
+
+@pytest.mark.parametrize("own", ["", "/app-2", "/apple"])
+@pytest.mark.parametrize("is_server", [True, False])
+def test_delete_spares_neighbours_unless_etcd_has_some(
+    pair, monkeypatch, tmp_path, is_server, own
+):
+    keys = ["/app", "/app/a", "/app/b", "/app/c", *filter(None, [own])]
+    pair.put(pair.source, **dict.fromkeys(keys, b"1"))
+    pair.put(pair.here, **{"/apples": b"2"})
+    [source] = pair.source.endpoints
+    if is_server:
+        transport = pair.source.client()._calls.transport
+        monkeypatch.setattr(import_keys, "ReactorTransport", lambda *_: transport)
+    else:
+        source = str(tmp_path / "etcd.db")
+        with closing(pair.source.store.open_etcd_snapshot(lambda: 1 << 30)) as snapshot:
+            Path(source).write_bytes(b"".join(snapshot.pieces()))
+    options = "--prefix=/app", "--delete", "--keep-history"
+    shell = Shell(pair.here)
+    assert shell.run("import", source, *options)[0] == (0 if own else 4)
+    assert ("would also delete /apples" in shell.error) == (not own)
+    assert set(pair.there()) == {key.encode() for key in (keys if own else ["/apples"])}
