@@ -151,9 +151,10 @@ async def _few_changes(
         # name a key that is too long to begin a page.  This read fails in both cases.
         longest = max(keys, key=len, default=None)
         pages = client.pages(prefix, start=longest, page_keys=1, revision=earlier)
+        page = await anext(pages)
         # The endpoints may lead to two clusters, and the other's history names no key
-        # that has changed here.
-        if not watch._is_of_cluster((await anext(pages)).fingerprint):
+        # that has changed here.  Between equal revisions, the watch has asked nobody.
+        if earlier != current and not watch._is_of_cluster(page.fingerprint):
             return None, count
     except ClientError:
         return None, 0  # the whole comparison reports what the user must know
