@@ -15,6 +15,9 @@ Later samples have more:
     conflict/       from 0.7.0 on: members that must not start; see `make_conflict`
     recipes/        from 0.9.0 on: a member with keyed jobs and a lock's reader
     by-name/        from 0.12.0 on: what `init` writes if kvdbctl came from an index
+    saved/          from 0.13.0 on: the history that `snapshot save URL` begins
+    restored/       from 0.13.0 on: `backup`, restored and not yet started
+    upgraded/       from 0.13.0 on: a member of 0.12.0 that has begun a checksum
 
 From 0.5.0 on, `kvdb-cluster/` also has what `apply` and an interrupted recovery leave,
 from 0.6.0 on the token of its source and the list of lost members, from 0.7.0 on the
@@ -54,6 +57,7 @@ WITH_ADMINISTRATOR = released_since("7054c41")
 WITH_ENCRYPTION = released_since("4ad2a2c")
 WITH_RECIPES = released_since("ab279a3")[1:]
 AFTER_0_11 = released_since("5251bde")[1:]
+AFTER_0_12 = released_since("128b023")[1:]
 HOSTS = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
 LEARNER = 9
 REPLICAS = [7, 8]
@@ -497,6 +501,25 @@ def make_recipes(code, directory):
         cluster.end()
 
 
+def make_upgraded(code, directory):
+    """Write `upgraded/`, whose log has the entry at which the checksum begins."""
+    (directory / "earlier").mkdir()
+    cluster = LocalCluster(directory, ["--data-dir", "upgraded"])
+    cluster.prepare(1)
+    node = cluster.nodes[1]
+    try:
+        node.tree = code_of("128b023", directory / "earlier")
+        cluster.start()
+        assert node.put("kept", b"v").status == 204
+        first = node.status()["applied_index"] + 1  # the empty entry of the next term
+        node.stop()
+        node.tree = code
+        cluster.start()
+        until(lambda: node.status()["applied_index"] > first, "the checksum begins")
+    finally:
+        cluster.end()
+
+
 def make_conflict(code, directory):
     """
     Write `conflict/`, from a cluster whose majority was restored from snapshots:
@@ -634,8 +657,16 @@ def make(commit, directory):
             login = f"--endpoints {node.url} --user root --password-file password"
             line = f"{login} snapshot save backup.age --recipient {key}"
             kvdbctl_of(code, directory, line)
+        if commit in AFTER_0_12:
+            url = (directory / "saved").as_uri()
+            kvdbctl_of(code, directory, f"{login} snapshot save {url}")
     finally:
         cluster.end()
+    if commit in AFTER_0_12:
+        names += ["saved", "restored", "upgraded"]
+        line = f"snapshot restore backup --data-dir restored --id 1 --cluster {NOWHERE}"
+        kvdbctl_of(code, directory, line)
+        make_upgraded(code, directory)
     if commit in WITH_ADMINISTRATOR:
         names.append("kvdb-cluster")
         make_administrator(commit, code, directory)
