@@ -38,12 +38,13 @@ class State(enum.Enum):
     """What a starting process has in its data directory, and what it does about it."""
 
     EMPTY = enum.auto()
-    """There is no data.  The process asks, and starts if no member can tell."""
+    """There is no data.  The process asks until a member can tell, or all say that they
+    have no data either.  With `--join`, it asks only once."""
     USABLE = enum.auto()
     """The data opens.  The process asks briefly, and starts if no member can tell."""
     REJOINING = enum.auto()
     """There is no data, but the cluster is known to exist.  The process asks until a
-    member can tell, or all say that they have no data either."""
+    member can tell, and then joins, or until all say that they have no data either."""
     REMOVED = enum.auto()
     """The log says that its member was removed.  The process asks until a member can
     tell whether a successor awaits it."""

@@ -22,8 +22,9 @@ from kvdb.tools.deploy.administrator import (
 from kvdb.tools.deploy.apply.agent import LINK_DIRECTORY
 from kvdb.tools.deploy.apply.plan import Choices, Target
 from kvdb.tools.deploy.errors import DeployError
-from kvdb.tools.deploy.record import RECORD_FILE, read_toml
+from kvdb.tools.deploy.record import RECORD_FILE, Record, read_toml
 from kvdb.tools.deploy.rotation import is_adopting
+from kvdb.tools.deploy.templates import REJOIN_OPTION, member_options
 from kvdb.tools.deploy.versions import is_known, listed_versions
 
 
@@ -191,6 +192,15 @@ def has_served(admin: Administrator, targets: Sequence[Target]) -> bool:
     return (is_old and admin.record.bin_dir == LINK_DIRECTORY) or any(
         one.is_ours and one.survey.has_data for one in targets
     )
+
+
+def can_found(record: Record, targets: Sequence[Target]) -> bool:
+    """Whether enough of `targets` are installed for a new cluster to begin serving."""
+    voters = [one for one in targets if not one.machine.replica]
+    installed = [member_options(record, one.machine) for one in voters if one.is_ours]
+    # A founder with `rejoin` waits for all others.
+    unhindered = sum(not one.get(REJOIN_OPTION) for one in installed)
+    return len(installed) == len(voters) or 2 * unhindered > len(voters)
 
 
 def _holders(targets: Sequence[Target]) -> list[str]:

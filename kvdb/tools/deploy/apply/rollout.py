@@ -203,8 +203,7 @@ class Rollout:
         starting = sorted(self._with(Action.START), key=lambda t: t.machine.joined_as)
         for target in starting:
             self._install(target)
-            voters = [one for one in self.targets if not one.machine.replica]
-            if 2 * sum(one.is_ours for one in voters) > len(voters):
+            if refusals.can_found(admin.record, self.targets):
                 self.has_served = True
             self._publish_version()
             if self._healthy():

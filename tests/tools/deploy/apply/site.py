@@ -218,6 +218,8 @@ class Machine(FakeSystem):
         members += site.strangers
         body = {"members": members, "users": sorted(site.users), "roles": ["root"]}
         has_majority = 2 * len(site.running()) > len(members)
+        if self.running[1].get("rejoin") and not site.is_founded:
+            has_majority = site.is_founded = len(site.running()) == len(members)
         return 200 if has_majority else 503, json.dumps(body).encode()
 
 
@@ -226,6 +228,8 @@ class Site:
     The machines of the cluster whose administrator's directory is `admin_path`.
 
     @ivar fewest: the fewest members that have run at once.
+    @ivar is_founded: whether all members have responded together, as those with
+        `rejoin` must before they serve.
     @ivar steps_left: the number of steps before an interruption; None for none.
     """
 
@@ -235,6 +239,7 @@ class Site:
         self.machines = {host: Machine(self, host) for host in hosts}
         self.users, self.restarts, self.fewest = {"root"}, [], len(hosts)
         self.steps_left = self.password = None
+        self.is_founded = False
         self.strangers = []  # further entries in the list of members
         self._connections = {}
         tools = path / "tools"

@@ -17,7 +17,7 @@ from kvdb.tools.deploy.apply.connection import Connection
 from kvdb.tools.deploy.authority import read_certificates
 from kvdb.tools.deploy.errors import DeployError
 from kvdb.tools.deploy.install import Action
-from tests.tools.deploy.apply.site import PowerCut
+from tests.tools.deploy.apply.site import PowerCut, set_options
 from tests.tools.deploy.conftest import HOSTS
 
 pytestmark = pytest.mark.slow
@@ -86,6 +86,19 @@ def test_an_interrupted_first_run_is_finished(bare, steps):
     with pytest.raises((PowerCut, DeployError), match="interrupted"):
         bare.apply()
     bare.steps_left = None
+    bare.apply()
+    assert len(bare.running()) == 3
+
+
+def test_a_first_run_that_has_failed_at_the_last_founder_is_finished(bare, monkeypatch):
+    def fail(*command):
+        raise DeployError("the job has failed")
+
+    set_options(bare, rejoin=True)
+    with monkeypatch.context() as patch, pytest.raises(DeployError, match="port is"):
+        patch.setattr(bare.machines[HOSTS[2]], "run_within", fail)
+        bare.apply()
+    assert len(bare.running()) == 2
     bare.apply()
     assert len(bare.running()) == 3
 
