@@ -43,7 +43,7 @@ from kvdb.tools.deploy.files import (
     write_file,
 )
 from kvdb.tools.deploy.hosts import is_local, parse_host
-from kvdb.tools.deploy.record import RECORD_FILE, read_toml
+from kvdb.tools.deploy.record import RECORD_FILE, read_toml, toml_lines
 from kvdb.tools.deploy.system import System
 from kvdb.tools.deploy.templates import (
     ACCOUNTS_FILE,
@@ -497,24 +497,27 @@ class Installer:
 
         @raise DeployError: `host` is not this machine.
         """
-        if any(
-            name.startswith("listen") and "host" in name for name in read_toml(origin)
-        ):
+        given = {name.replace("_", "-") for name in read_toml(origin)}
+        if "listen-peer-host" in given:
             return text
         addresses = self._system.own_addresses(parse_host(host))
-        if not addresses:
+        if not addresses and "listen-host" not in given:
             raise DeployError(
                 f"{self._source} is for {host}, which is not an address of this"
                 " machine. If that address is forwarded here, set listen-host and"
                 f' listen-peer-host to "0.0.0.0" in {origin}'
             )
-        if is_local(addresses[0]) and not is_local(host):
+        if addresses and is_local(addresses[0]) and not is_local(host):
             # Debian and Ubuntu give a machine's own name the address 127.0.1.1, at
             # which no other machine could reach the member.
             everywhere = "::" if ":" in addresses[0] else "0.0.0.0"
-            reason = f"{host} is {addresses[0]} here, so the member listens everywhere."
-            self._report(reason)
-            text += f"\n# {reason}\n{templates.listen_lines(everywhere)}"
+            reason = f"{host} is {addresses[0]} here, so the member listens everywhere"
+            added = {"listen-host": everywhere, "listen-peer-host": everywhere}
+            if "listen-host" in given:
+                reason += " for its peers"
+                del added["listen-host"]
+            self._report(f"{reason}.")
+            text += f"\n# {reason}.\n{toml_lines(added)}"
         return text
 
     def _service_user(self) -> tuple[int, int]:

@@ -39,7 +39,9 @@ _OWN_OPTIONS: Final = (*_IDENTITY, "name", "advertise-client-url", PRIORITY_OPTI
 
 _FITTED_LINES: Final = re.compile(
     r"^# .* so the member listens everywhere\.\n"
-    r'listen-host = ("0\.0\.0\.0"|"::")\nlisten-peer-host = \1\n',
+    r'listen-host = ("0\.0\.0\.0"|"::")\nlisten-peer-host = \1\n'
+    r"|^# .* so the member listens everywhere for its peers\.\n"
+    r'listen-peer-host = (?:"0\.0\.0\.0"|"::")\n',
     re.MULTILINE,
 )
 """Matches the lines that `install` adds where a host's name is a loopback address."""
@@ -69,8 +71,8 @@ def read_options(text: str, place: str) -> dict[str, Any]:
         options = parse_options(parse_toml(_FITTED_LINES.sub("", text)))
         if "host" in options:
             # `install` has added its lines beside `host`, and they decide where the
-            # member listens.  Beside `listen-host` it adds none, so they must be kept
-            # as options, or the other members could no longer reach this one.
+            # member listens.  They must be kept as options, or `host` would take
+            # effect, and clients could no longer reach the member elsewhere.
             options = parse_options(parse_toml(text))
     except ValueError as error:
         raise DeployError(f"{place} is invalid: {error}") from None
@@ -225,7 +227,7 @@ def with_later_edits(earlier: str, present: str, installed: str) -> str:
         if value is not False or name not in edits
     }
     fitted = _FITTED_LINES.search(earlier)
-    is_fitted = fitted and not values.keys() & {"listen-host", "listen-peer-host"}
+    is_fitted = fitted and not values.keys() & parse_toml(fitted[0]).keys()
     return comments + toml_lines(values) + (fitted[0] if fitted and is_fitted else "")
 
 

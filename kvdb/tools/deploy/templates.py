@@ -207,11 +207,6 @@ def with_addresses(config: str, options: Mapping[str, object]) -> str:
     return "".join(lines)
 
 
-def listen_lines(address: str) -> str:
-    """Return the options that make a member listen at `address` on both ports."""
-    return toml_lines({"listen-host": address, "listen-peer-host": address})
-
-
 def machine_text(machine: Machine) -> str:
     """Return the file that tells `install` which member a directory belongs to."""
     values = {

@@ -86,6 +86,25 @@ def test_a_name_that_is_a_loopback_address_here(admin, system):
     assert config["listen-host"] == config["listen-peer-host"] == "0.0.0.0"
 
 
+def test_an_address_for_clients_leaves_the_peer_port_reachable(admin, system, source):
+    def update(**more):
+        admin.change(evolve(admin.record, options={"listen-host": "10.1.1.1"} | more))
+        admin.refresh()
+        system.install(source, update=True)
+
+    def addresses():
+        return [read_toml(config).get(n) for n in ("listen-host", "listen-peer-host")]
+
+    system.addresses = ["127.0.1.1"]
+    config = system.root / "etc/kvdb/kvdb.toml"
+    update()
+    assert addresses() == ["10.1.1.1", "0.0.0.0"]
+    update(history=2)  # which would be refused if the added line counted as an edit
+    config.write_text(config.read_text() + "tick = 50\n")
+    Installer(source, system, "/bin", datetime.now(UTC), print).revert()
+    assert addresses() == ["10.1.1.1", "0.0.0.0"]
+
+
 @pytest.mark.parametrize(
     ("name", "value", "reason"),
     [

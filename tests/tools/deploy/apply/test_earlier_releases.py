@@ -99,7 +99,7 @@ def test_options_that_only_0_12_0_accepts_are_converted(site, fitted, addresses)
         if fitted:
             machine.addresses = ["127.0.1.1"]
             text += "\n# It is 127.0.1.1 here, so the member listens everywhere.\n"
-            text += templates.listen_lines("0.0.0.0")
+            text += 'listen-host = "0.0.0.0"\nlisten-peer-host = "0.0.0.0"\n'
         (machine.etc / "kvdb.toml").write_text(text)
 
     # A failed upgrade returns to the file with which the earlier release has run.
