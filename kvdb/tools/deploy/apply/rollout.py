@@ -465,7 +465,7 @@ class Rollout:
         }
         admin.take_over(found)
         admin.update_replicas(_replicas(self._found_members))
-        if self._starts_empty() or (self._is_founding and self._new_replicas):
+        if self._starts_empty() or self._is_founding:
             admin.refound(admin.record.machines)
         machines = [
             evolve(

@@ -103,6 +103,16 @@ def test_a_first_run_that_has_failed_at_the_last_founder_is_finished(bare, monke
     assert len(bare.running()) == 3
 
 
+def test_a_machine_that_is_dropped_before_the_first_run_is_no_founder(bare):
+    admin = bare.admin()
+    *kept, dropped = admin.record.machines
+    admin.change(evolve(admin.record, machines=kept))
+    del bare.machines[dropped.host]
+    bare.apply()
+    lists = [options["cluster"] for _, options in bare.running()]
+    assert lists == [[one.peer_url for one in kept]] * 2
+
+
 def test_an_older_or_diverged_copy_is_refused(site):
     first, second = site.admin_path, copy_directory(site, "second")
     set_history(site, 7)
