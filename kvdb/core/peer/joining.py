@@ -48,7 +48,14 @@ from kvdb.core.peer.handshake import (
     encode_hello,
     encode_refusal,
 )
-from kvdb.core.peer.rejoining import RejoinRequest, Ruling, read_verdict, request_frame
+from kvdb.core.peer.rejoining import (
+    HAS_NO_DATA,
+    RejoinRequest,
+    Ruling,
+    read_verdict,
+    request_frame,
+    verdict_frame,
+)
 from kvdb.core.raft.messages import APPLY_THREAD, NO_NODE
 from kvdb.core.store.membership.peer_urls import read_url
 
@@ -163,6 +170,9 @@ class IdFinder(Service):
     # Collecting offers.
 
     def _greeted(self, transport: Any, kind: FrameType, body: bytes) -> Frame:
+        if kind is FrameType.REJOIN:
+            # Founders with `--rejoin` wait for this from every member of their list.
+            return verdict_frame(HAS_NO_DATA)
         if kind is not FrameType.HELLO:
             return FrameType.REFUSE, encode_refusal(_NOT_YET)
         hello = decode_hello(body)

@@ -186,6 +186,10 @@ def read_request(kind: FrameType, body: bytes) -> RejoinRequest | str:
     return decode_request(body)
 
 
+HAS_NO_DATA: Final = Verdict(Ruling.UNKNOWN, "it has no data either", has_no_data=True)
+"""The response of a process that has no data, and has not started its node."""
+
+
 def verdict_frame(verdict: Verdict) -> Frame:
     """Encode a verdict as a VERDICT frame."""
     url = verdict.leader_url.encode()
