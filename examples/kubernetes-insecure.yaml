@@ -45,7 +45,7 @@ metadata:
 spec:
   serviceName: kvdb
   replicas: 3
-  # Start all pods together, because no member is ready until a majority elects a leader.
+  # Start all pods together, because a new cluster needs all of them, and a restart a majority.
   # An update may then stop a pod while another is down, so begin one only when all are ready.
   podManagementPolicy: Parallel
   selector:

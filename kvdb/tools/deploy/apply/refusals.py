@@ -236,7 +236,8 @@ def check_no_empty_founder(targets: Sequence[Target]) -> None:
     if has_majority_of_data(targets):
         remedy = (
             f"No member was healthy. Once those on {', '.join(holders)} run and reach"
-            ' each other, run "apply" again'
+            ' each other, run "apply" again. If their journals say that they have no'
+            " data either, first stop them, and move their data directories away"
         )
     elif holders:
         lost = [one.host for one in targets if one.host not in holders]
