@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import threading
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -115,10 +116,18 @@ async def test_a_scrape_touches_no_disk(nodes: Nodes) -> None:
         member.node_service.node, member.node_service.peers, tuple, True, None
     )
     metrics.add_site(member.http.site)
-    with patch("os.statvfs") as space, patch("os.stat", wraps=os.stat) as stat:
+    callers = []
+
+    def noted(call, *arguments, **more):
+        callers.append(threading.current_thread())
+        return call(*arguments, **more)
+
+    space, stat = partial(noted, os.statvfs), partial(noted, os.stat)
+    with patch.multiple(os, statvfs=space, stat=stat):
         found = samples(metrics.exposition("")[0])
     assert found["kvdb_disk_free_bytes{}"] > 0
-    assert (space.call_args_list, stat.call_args_list) == ([], [])
+    # The member's own threads may look at the disk meanwhile.
+    assert threading.current_thread() not in callers
 
 
 @with_nodes(3)
