@@ -71,14 +71,16 @@ def old_compose(site):
 def old_kubernetes(site):
     """The ConfigMap and the volumes of 0.12.0 serve the current image and manifest."""
     images.use_checkout(images.RELEASED_TREE, images.RELEASED, CHECKOUT)
-    site.type(*guide("Run without TLS or authentication"))
+    [start] = guide("Run without TLS or authentication")
+    # The manifest has another name in that release.
+    site.type(start.replace("kubernetes-insecure.yaml", "kubernetes.yaml"))
     upgrade, _ = guide("Upgrade the pods")
     with site.step("the current image with the old ConfigMap"):
         site.type(upgrade.replace("REGISTRY/kvdb:NEW", images.CURRENT))
     _lose_pod_volume(site)
     with site.step("the current manifest"):
         images.use_checkout(ROOT, images.CURRENT, CHECKOUT)
-        site.type(*guide("Run without TLS or authentication"))
+        site.type(start)
 
 
 @contextmanager
