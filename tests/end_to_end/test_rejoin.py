@@ -25,6 +25,9 @@ pytestmark = pytest.mark.slow
 
 OPTIONS = ("--rejoin", "--snapshot-count=20")
 
+WAITS = "this member waits to be replaced"
+"""What a member logs of itself.  It also logs similar refusals by the others."""
+
 
 @pytest.fixture
 def cluster(tmp_path):
@@ -307,9 +310,9 @@ def test_an_older_copy_never_votes_once_a_member_has_recognized_it(cluster, tmp_
     witness.kill()
     copied.kill()
     behind.start()
-    waits = copied.log.count("waits to be replaced")
+    waits = copied.log.count(WAITS)
     copied.start()
-    until(lambda: copied.log.count("waits to be replaced") > waits, "it waits again")
+    until(lambda: copied.log.count(WAITS) > waits, "it waits again")
     witness.start()
     assert_rejoined(cluster, copied, 4, kept=1)
     assert copied.get("key-0") == b"0, and newer"
@@ -320,7 +323,7 @@ def test_empty_members_found_nothing_beside_damaged_data(cluster):
     cluster.end()
     shutil.rmtree(data_of(survivor) / "store")
     survivor.start()
-    until(lambda: "waits to be replaced" in survivor.log, "the survivor waits")
+    until(lambda: WAITS in survivor.log, "the survivor waits")
     for node in emptied:
         shutil.rmtree(data_of(node))
         node.start()
@@ -335,14 +338,12 @@ def test_members_that_wait_found_a_cluster_once_none_has_data(cluster):
         shutil.rmtree(data_of(node))
     for node in emptied:
         node.start()
-        until(lambda node=node: "waits to be replaced" in node.log, "it waits")
+        until(lambda node=node: WAITS in node.log, "it waits")
     cluster.end()
     for node in emptied:
-        waits = node.log.count("waits to be replaced")
+        waits = node.log.count(WAITS)
         node.start()
-        until(
-            lambda n=node, w=waits: n.log.count("waits to be replaced") > w, "it waits"
-        )
+        until(lambda n=node, w=waits: n.log.count(WAITS) > w, "it waits")
     until(
         lambda: "it has no data either" in emptied[1].log, "only the survivor is silent"
     )

@@ -558,7 +558,7 @@ def make_conflict(code, directory):
         emptied.kill()
         emptied.options[-1] = "--data-dir=rejoining"
         emptied.start()
-        until(lambda: "waits to be replaced" in emptied.log, "the empty member waits")
+        until(lambda: "this member waits to be" in emptied.log, "it waits")
         emptied.stop()
     finally:
         cluster.end()
