@@ -285,7 +285,7 @@ def test_without_a_majority_nothing_is_touched(cluster):
     shutil.rmtree(data_of(corrupt) / "log")
     corrupt.start()
     until(lambda: "which is no majority" in corrupt.log, "the member says why")
-    assert "kvdbctl apply --recover" in corrupt.log
+    assert "kvdbctl apply --recover" in corrupt.log.partition(WAITS)[2]
     assert "which is no majority" in str(cluster.nodes[1].status()["warnings"])
     assert not copies_of(corrupt)
     assert corrupt.stop() == -signal.SIGTERM
@@ -306,7 +306,7 @@ def test_an_older_copy_never_votes_once_a_member_has_recognized_it(cluster, tmp_
     shutil.rmtree(data_of(copied))
     shutil.copytree(tmp_path / "copy", data_of(copied))
     copied.start()
-    until(lambda: "no majority" in copied.log or copied.process.poll(), "it is found")
+    until(lambda: "is no majority" in copied.log or copied.process.poll(), "it waits")
     witness.kill()
     copied.kill()
     behind.start()
@@ -345,7 +345,8 @@ def test_members_that_wait_found_a_cluster_once_none_has_data(cluster):
         node.start()
         until(lambda n=node, w=waits: n.log.count(WAITS) > w, "it waits")
     until(
-        lambda: "it has no data either" in emptied[1].log, "only the survivor is silent"
+        lambda: "it has no data either" in emptied[1].log.partition(WAITS)[2],
+        "only the survivor is silent",
     )
     assert not any((data_of(node) / "store").exists() for node in emptied)
     shutil.rmtree(data_of(survivor))
