@@ -45,7 +45,8 @@ metadata:
 spec:
   serviceName: kvdb
   replicas: 3
-  # Start all pods together, because a new cluster needs all of them, and a restart a majority.
+  # Start all pods together, because no pod becomes ready alone: a new cluster waits for all
+  # its members, and one that restarts waits for a majority.
   # An update may then stop a pod while another is down, so begin one only when all are ready.
   podManagementPolicy: Parallel
   selector:
