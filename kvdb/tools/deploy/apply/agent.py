@@ -141,7 +141,7 @@ class Agent:
         @param directory: the name of the machine's directory from `init`.
         @param data: the data directory that the member should have.
         """
-        places = filter(None, (data, self._data_directory()))
+        places = [self._data_path(one) for one in (data, self._data_directory()) if one]
         return {
             "config": _text(self._etc / "kvdb.toml"),
             "marker": _text(self._etc / "machine.toml"),
@@ -153,7 +153,8 @@ class Agent:
                 if (self._etc / f"{name}.key").exists()
             },
             "variables": sorted(self._environment()),
-            "has_data": any(map(self._has_data, places)),
+            "has_data": any(map(aside.has_data, places)),
+            "has_store": any(aside.has_data(one / "store") for one in places),
             "can_resume": self._can_resume(),
             "is_switching": (self._workspace_of(data) / _SWITCH_BEGUN).exists(),
             "is_running": self.is_running(),
@@ -595,9 +596,6 @@ class Agent:
             and aside.has_data(self._data_path(data) / "log")
             and not (self._workspace_of(data) / _SWITCH_BEGUN).exists()
         )
-
-    def _has_data(self, directory: str) -> bool:
-        return aside.has_data(self._data_path(directory))
 
     def _data_path(self, directory: str) -> Path:
         return (

@@ -204,11 +204,11 @@ def can_found(record: Record, targets: Sequence[Target]) -> bool:
 
 
 def _holders(targets: Sequence[Target]) -> list[str]:
-    """Return the hosts that have a member's data, and keep it."""
+    """Return the hosts that have a member's store, and keep it."""
     return [
         one.host
         for one in targets
-        if one.survey.has_data and "--replace" not in one.flags
+        if one.survey.has_store and "--replace" not in one.flags
     ]
 
 
@@ -236,8 +236,7 @@ def check_no_empty_founder(targets: Sequence[Target]) -> None:
     if has_majority_of_data(targets):
         remedy = (
             f"No member was healthy. Once those on {', '.join(holders)} run and reach"
-            ' each other, run "apply" again. If their journals say that they have no'
-            " data either, first stop them, and move their data directories away"
+            ' each other, run "apply" again'
         )
     elif holders:
         lost = [one.host for one in targets if one.host not in holders]

@@ -250,8 +250,8 @@ class Rollout:
 
     def _set_aside_new_replicas(self) -> None:
         """Take the replicas out of `targets` that the cluster has yet to add."""
-        has_data = any(one.survey.has_data for one in self.targets)
-        self._is_founding = not (self.has_served or has_data or self._obstacle)
+        has_store = any(one.survey.has_store for one in self.targets)
+        self._is_founding = not (self.has_served or has_store or self._obstacle)
         for target in list(self.targets):
             machine = target.machine
             is_member = (
@@ -354,8 +354,8 @@ class Rollout:
         self._publish_version()
 
     def _starts_empty(self) -> bool:
-        """Whether the operator gives up a cluster of which no machine has any data."""
-        is_lost = not any(one.survey.has_data for one in self.targets)
+        """Whether the operator gives up a cluster of which no machine has a store."""
+        is_lost = not any(one.survey.has_store for one in self.targets)
         return self._choices.start_empty and is_lost and not self._obstacle
 
     def _listed(self, healthy: list[str]) -> list[dict[str, Any]]:

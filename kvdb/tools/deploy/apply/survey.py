@@ -35,6 +35,8 @@ class Survey:
     @ivar certificates: the installed certificates that have a key, by file name.
     @ivar variables: the names of the variables that the operator gives to the service.
     @ivar has_data: whether the installed or the recorded data directory has any.
+    @ivar has_store: whether that data includes a store, without which no member votes.
+        A member that waits without data, as one with `rejoin` does, has only a log.
     @ivar can_resume: whether the installed configuration leads to a member's log.
     @ivar is_switching: whether a restore or recovery has begun to replace the data.
     @ivar builds: the complete directories in /opt/kvdb/releases.
@@ -51,6 +53,7 @@ class Survey:
     certificates: Mapping[str, str]
     variables: Sequence[str]
     has_data: bool
+    has_store: bool
     can_resume: bool
     is_switching: bool
     is_running: bool

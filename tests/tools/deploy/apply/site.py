@@ -91,6 +91,10 @@ class Machine(FakeSystem):
             shutil.rmtree(path)
         self.unit.unlink()
 
+    @property
+    def has_store(self):
+        return (self.data / "store/CURRENT").exists()
+
     def run(self, *command):
         super().run(*command)
         if command[-1] == "kvdb-backup.timer":
@@ -117,6 +121,7 @@ class Machine(FakeSystem):
                 self.has_started = True
                 (self.data / "log").mkdir(parents=True, exist_ok=True)
                 (self.data / "log/lock").touch()
+                self.site.create_stores()
         if command[1] != "show":
             return ""
         return "the port is taken\n" if "--value" in command else self.shown
@@ -217,9 +222,7 @@ class Machine(FakeSystem):
         ]
         members += site.strangers
         body = {"members": members, "users": sorted(site.users), "roles": ["root"]}
-        has_majority = 2 * len(site.running()) > len(members)
-        if self.running[1].get("rejoin") and not site.is_founded:
-            has_majority = site.is_founded = len(site.running()) == len(members)
+        has_majority = self.has_store and 2 * site.count_voting() > len(members)
         return 200 if has_majority else 503, json.dumps(body).encode()
 
 
@@ -228,8 +231,6 @@ class Site:
     The machines of the cluster whose administrator's directory is `admin_path`.
 
     @ivar fewest: the fewest members that have run at once.
-    @ivar is_founded: whether all members have responded together, as those with
-        `rejoin` must before they serve.
     @ivar steps_left: the number of steps before an interruption; None for none.
     """
 
@@ -239,7 +240,6 @@ class Site:
         self.machines = {host: Machine(self, host) for host in hosts}
         self.users, self.restarts, self.fewest = {"root"}, [], len(hosts)
         self.steps_left = self.password = None
-        self.is_founded = False
         self.strangers = []  # further entries in the list of members
         self._connections = {}
         tools = path / "tools"
@@ -291,6 +291,20 @@ class Site:
     def running(self):
         return [one.running for one in self.machines.values() if one.running]
 
+    def count_voting(self):
+        return sum(one.has_store for one in self.machines.values() if one.running)
+
+    def create_stores(self):
+        """A member with `rejoin` waits for a majority, or for all to be as empty."""
+        running = [one for one in self.machines.values() if one.running]
+        voting = self.count_voting()
+        sizes = {len(options["cluster"]) for _, options in self.running()}
+        are_all_empty = not voting and sizes == {len(running)}
+        has_leader = 2 * voting > len(self.machines)
+        for one in running:
+            if not one.running[1].get("rejoin") or are_all_empty or has_leader:
+                create_store(one.data)
+
     def connect(self, host):
         if host not in self._connections:
             program = agent_program().partition("\nif __name__")[0]
@@ -318,6 +332,11 @@ class Site:
         rollout = self.rollout(release, **choices)
         rollout.plan()
         return rollout.execute(allow_outage)
+
+
+def create_store(data):
+    (data / "store").mkdir(exist_ok=True)
+    (data / "store/CURRENT").touch()
 
 
 def hold(site, *hosts):

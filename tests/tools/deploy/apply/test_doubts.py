@@ -90,7 +90,23 @@ def test_an_interrupted_first_run_is_finished(bare, steps):
     assert len(bare.running()) == 3
 
 
-def test_a_first_run_that_has_failed_at_the_last_founder_is_finished(bare, monkeypatch):
+def drop_last_machine(site, **changes):
+    admin = site.admin()
+    *kept, dropped = admin.record.machines
+    admin.change(evolve(admin.record, machines=kept, **changes))
+    del site.machines[dropped.host]
+
+
+def assert_founded_by_all_machines(site):
+    urls = [one.peer_url for one in site.admin().record.machines]
+    assert [options["cluster"] for _, options in site.running()] == [urls] * len(urls)
+    assert site.count_voting() == len(urls)
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_a_first_run_that_has_failed_at_the_last_founder_is_finished(
+    bare, monkeypatch, is_dropped
+):
     def fail(*command):
         raise DeployError("the job has failed")
 
@@ -99,18 +115,36 @@ def test_a_first_run_that_has_failed_at_the_last_founder_is_finished(bare, monke
         patch.setattr(bare.machines[HOSTS[2]], "run_within", fail)
         bare.apply()
     assert len(bare.running()) == 2
-    bare.apply()
-    assert len(bare.running()) == 3
+    if is_dropped:
+        drop_last_machine(bare)
+    bare.apply(restart=is_dropped, allow_outage=is_dropped)
+    assert_founded_by_all_machines(bare)
 
 
 def test_a_machine_that_is_dropped_before_the_first_run_is_no_founder(bare):
-    admin = bare.admin()
-    *kept, dropped = admin.record.machines
-    admin.change(evolve(admin.record, machines=kept))
-    del bare.machines[dropped.host]
+    drop_last_machine(bare)
     bare.apply()
-    lists = [options["cluster"] for _, options in bare.running()]
-    assert lists == [[one.peer_url for one in kept]] * 2
+    assert_founded_by_all_machines(bare)
+
+
+def test_members_that_wait_without_data_do_not_count_as_having_any(bare):
+    set_options(bare, rejoin=True)
+    bare.apply()
+    *lost, survivor = bare.machines.values()
+    for machine in (survivor, *lost):
+        machine.running = None
+    for machine in lost:
+        shutil.rmtree(machine.data)
+        machine.run("systemctl", "restart", "kvdb")
+    with pytest.raises(DeployError, match=f"--recover --lost {HOSTS[0]}"):
+        bare.apply()
+
+    drop_last_machine(bare, founders=bare.admin().record.founders[:2])
+    with pytest.raises(DeployError, match=r"has served before.*--start-empty"):
+        bare.apply(restart=True, allow_outage=True)
+    assert not bare.count_voting()
+    bare.apply(restart=True, allow_outage=True, start_empty=True)
+    assert_founded_by_all_machines(bare)
 
 
 def test_an_older_or_diverged_copy_is_refused(site):

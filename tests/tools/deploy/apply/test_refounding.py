@@ -47,7 +47,7 @@ class Machine(simulated.Machine):
     def store(self, state, data=None):
         path = Path(data or self.data, "log")
         path.mkdir(parents=True, exist_ok=True)
-        path.with_name("store").mkdir(exist_ok=True)
+        simulated.create_store(path.parent)
         (path / "state").write_text(json.dumps(state))
 
     def peers(self):

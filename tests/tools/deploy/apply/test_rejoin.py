@@ -80,7 +80,7 @@ def test_a_replaced_member_is_installed_although_its_id_has_changed_again(
 def test_a_replaced_member_can_enter_its_emptied_directories(site):
     machine = replace_member(site, HOSTS[2], 4)
     machine.running, machine.has_started = None, False
-    (machine.data / "store").mkdir(0o500)
+    (machine.data / "store").chmod(0o500)
     site.apply()
     assert (machine.data / "store").stat().st_mode & 0o777 == 0o700
 
