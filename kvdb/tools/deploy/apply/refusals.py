@@ -222,18 +222,21 @@ def check_no_empty_founder(targets: Sequence[Target]) -> None:
     """
     Refuse to start founding members without data, in a cluster that has served and now
     has no healthy member.  They would elect a leader among themselves, and serve an
-    empty store with the cluster's credentials.
+    empty store with the cluster's credentials.  A member that joins or rejoins waits
+    for those that have the data.
     """
-    holders = _holders(targets)
+    holders, has_majority = _holders(targets), has_majority_of_data(targets)
     empty = [
         one.host
         for one in targets
-        if one.host not in holders and not (holders and one.machine.joined_as)
+        if one.host not in holders
+        and not (holders and one.machine.joined_as)
+        and not (has_majority and one.rejoins and not one.is_new)
     ]
     if not empty:
         return
     restore = '"apply --restore BACKUP"'
-    if has_majority_of_data(targets):
+    if has_majority:
         remedy = (
             f"No member was healthy. Once those on {', '.join(holders)} run and reach"
             ' each other, run "apply" again'

@@ -250,8 +250,8 @@ class Rollout:
 
     def _set_aside_new_replicas(self) -> None:
         """Take the replicas out of `targets` that the cluster has yet to add."""
-        has_store = any(one.survey.has_store for one in self.targets)
-        self._is_founding = not (self.has_served or has_store or self._obstacle)
+        has_data = any(one.survey.has_data for one in self.targets)
+        self._is_founding = not (self.has_served or has_data or self._obstacle)
         for target in list(self.targets):
             machine = target.machine
             is_member = (
@@ -465,7 +465,10 @@ class Rollout:
         }
         admin.take_over(found)
         admin.update_replicas(_replicas(self._found_members))
-        if self._starts_empty() or self._is_founding:
+        # Members that a failed first run has installed may have served since, and a
+        # machine that is no longer listed may then have the last copy of their data.
+        may_refound = self._new_replicas or not any(t.is_ours for t in self.targets)
+        if self._starts_empty() or (self._is_founding and may_refound):
             admin.refound(admin.record.machines)
         machines = [
             evolve(

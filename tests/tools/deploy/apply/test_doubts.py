@@ -103,10 +103,18 @@ def assert_founded_by_all_machines(site):
     assert site.count_voting() == len(urls)
 
 
-@pytest.mark.parametrize("is_dropped", [False, True])
-def test_a_first_run_that_has_failed_at_the_last_founder_is_finished(
-    bare, monkeypatch, is_dropped
-):
+def lose_data(site, hosts, *, is_restarted):
+    for host in hosts:
+        site.machines[host].running = None
+        shutil.rmtree(site.machines[host].data)
+    for host in hosts if is_restarted else ():
+        site.machines[host].run("systemctl", "restart", "kvdb")
+
+
+@pytest.fixture
+def unfinished(bare, monkeypatch):
+    """Machines on which the first run has failed to start the last founder."""
+
     def fail(*command):
         raise DeployError("the job has failed")
 
@@ -115,10 +123,33 @@ def test_a_first_run_that_has_failed_at_the_last_founder_is_finished(
         patch.setattr(bare.machines[HOSTS[2]], "run_within", fail)
         bare.apply()
     assert len(bare.running()) == 2
-    if is_dropped:
-        drop_last_machine(bare)
-    bare.apply(restart=is_dropped, allow_outage=is_dropped)
-    assert_founded_by_all_machines(bare)
+    return bare
+
+
+def test_a_first_run_that_has_failed_at_the_last_founder_is_finished(unfinished):
+    unfinished.apply()
+    assert_founded_by_all_machines(unfinished)
+
+
+def test_a_founder_that_never_starts_is_given_up_on_request(unfinished):
+    drop_last_machine(unfinished)
+    unfinished.apply(restart=True, allow_outage=True, start_empty=True)
+    assert_founded_by_all_machines(unfinished)
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_a_founder_that_may_have_started_later_is_not_given_up(
+    unfinished, is_restarted
+):
+    late = unfinished.machines[HOSTS[2]]
+    late.run("systemctl", "restart", "kvdb")
+    assert unfinished.count_voting() == 3
+    late.running = None
+    lose_data(unfinished, HOSTS[:2], is_restarted=is_restarted)
+    drop_last_machine(unfinished)
+    with pytest.raises(DeployError, match="is not healthy"):
+        unfinished.apply(restart=True, allow_outage=True)
+    assert not unfinished.count_voting()
 
 
 def test_a_machine_that_is_dropped_before_the_first_run_is_no_founder(bare):
@@ -130,12 +161,8 @@ def test_a_machine_that_is_dropped_before_the_first_run_is_no_founder(bare):
 def test_members_that_wait_without_data_do_not_count_as_having_any(bare):
     set_options(bare, rejoin=True)
     bare.apply()
-    *lost, survivor = bare.machines.values()
-    for machine in (survivor, *lost):
-        machine.running = None
-    for machine in lost:
-        shutil.rmtree(machine.data)
-        machine.run("systemctl", "restart", "kvdb")
+    bare.machines[HOSTS[2]].running = None
+    lose_data(bare, HOSTS[:2], is_restarted=True)
     with pytest.raises(DeployError, match=f"--recover --lost {HOSTS[0]}"):
         bare.apply()
 
@@ -145,6 +172,17 @@ def test_members_that_wait_without_data_do_not_count_as_having_any(bare):
     assert not bare.count_voting()
     bare.apply(restart=True, allow_outage=True, start_empty=True)
     assert_founded_by_all_machines(bare)
+
+
+def test_a_member_that_waits_does_not_hold_up_a_change_of_the_majority(bare):
+    set_options(bare, rejoin=True)
+    bare.apply()
+    for machine in bare.machines.values():
+        machine.running = None
+    lose_data(bare, HOSTS[2:], is_restarted=True)
+    set_options(bare, rejoin=True, history=7)
+    bare.apply(allow_outage=True)
+    assert [options["history"] for _, options in bare.running()] == [7] * 3
 
 
 def test_an_older_or_diverged_copy_is_refused(site):
