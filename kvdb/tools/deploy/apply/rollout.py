@@ -467,7 +467,9 @@ class Rollout:
         admin.update_replicas(_replicas(self._found_members))
         # Members that a failed first run has installed may have served since, and a
         # machine that is no longer listed may then have the last copy of their data.
-        may_refound = self._new_replicas or not any(t.is_ours for t in self.targets)
+        may_refound = not any(one.is_ours for one in self.targets) or any(
+            one.machine.peer_url in admin.record.founders for one in self._new_replicas
+        )
         if self._starts_empty() or (self._is_founding and may_refound):
             admin.refound(admin.record.machines)
         machines = [

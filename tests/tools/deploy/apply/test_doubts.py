@@ -152,6 +152,20 @@ def test_a_founder_that_may_have_started_later_is_not_given_up(
     assert not unfinished.count_voting()
 
 
+def test_a_new_replica_is_no_reason_to_give_up_a_founder(unfinished):
+    unfinished.machines[HOSTS[2]].run("systemctl", "restart", "kvdb")
+    lose_data(unfinished, HOSTS[:2], is_restarted=False)
+    admin = unfinished.admin()
+    *kept, survivor = admin.record.machines
+    replica = evolve(new_machine(survivor.host, survivor.peer_port + 1), replica=True)
+    unfinished.machines[survivor.host].reinstall()
+    admin.change(evolve(admin.record, machines=[*kept, replica]))
+    with pytest.raises(DeployError, match="is not healthy"):
+        unfinished.apply()
+    assert survivor.peer_url in unfinished.admin().record.founders
+    assert not unfinished.count_voting()
+
+
 def test_a_machine_that_is_dropped_before_the_first_run_is_no_founder(bare):
     drop_last_machine(bare)
     bare.apply()
