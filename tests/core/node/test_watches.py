@@ -6,6 +6,7 @@ import random
 import weakref
 from collections.abc import Sequence
 from typing import Any
+from unittest import mock
 
 import pytest
 from attrs import define, field
@@ -485,10 +486,16 @@ class WatchesTests(SynchronousTestCase):
     @given(st.integers(0, 2**32))
     def test_each_watch_gets_all_its_events_in_order(self, seed: int) -> None:
         source = random.Random(seed)
+        with mock.patch.multiple(
+            module,
+            SLICE_EVENTS=3,
+            MAX_TOLD_PER_TURN=4,
+            MAX_TOLD_BYTES_PER_TURN=source.choice([20, 200]),
+        ):
+            self.check_random_watches(source)
+
+    def check_random_watches(self, source):
         world = World()
-        self.patch(module, "SLICE_EVENTS", 3)
-        self.patch(module, "MAX_TOLD_PER_TURN", 4)
-        self.patch(module, "MAX_TOLD_BYTES_PER_TURN", source.choice([20, 200]))
         log: list[tuple[int, bytes]] = []
         begun: list[tuple[int, Heard]] = []
         keys = [b"/a", b"/a/b", b"/a/c", b"/b", b"/\xff"]

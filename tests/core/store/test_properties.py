@@ -116,6 +116,10 @@ def normal(command: Put | Delete) -> object:
 class PropertiesTests(StoreTestCase):
     """Properties for any sequence of commands."""
 
+    def setUp(self):
+        super().setUp()
+        self.patch(idempotency, "MAX_IDEMPOTENCY_KEYS", 2)
+
     def fresh(self) -> Store:
         store = Store.open(self.make_engines())
         bootstrap(store)
@@ -127,7 +131,6 @@ class PropertiesTests(StoreTestCase):
     def test_the_split_into_batches_does_not_matter(
         self, commands: list[Command], data: st.DataObject
     ) -> None:
-        self.patch(idempotency, "MAX_IDEMPOTENCY_KEYS", 2)
         whole, split = self.fresh(), self.fresh()
         expected = do(whole, *commands)
         found: list[Outcome] = []
@@ -161,7 +164,6 @@ class PropertiesTests(StoreTestCase):
     def test_the_store_equals_a_simple_model(
         self, commands: list[Command], data: st.DataObject
     ) -> None:
-        self.patch(idempotency, "MAX_IDEMPOTENCY_KEYS", 2)
         store, model = self.fresh(), Model()
         for command in commands:
             [outcome] = do(store, command)
