@@ -7,7 +7,7 @@ Rule: the machines know what is true, and a member that cannot be asked proves n
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -216,6 +216,17 @@ def has_majority_of_data(targets: Sequence[Target]) -> bool:
     """Whether a majority of the voters among `targets` still have their data."""
     voters = [one for one in targets if not one.machine.replica]
     return 2 * len(_holders(voters)) > len(voters)
+
+
+def check_keeps_rejoin(target: Target, planned: Mapping[str, Any]) -> None:
+    """Refuse to take `rejoin` from a founder without data: nothing else stops it."""
+    is_empty_founder = not (target.survey.has_store or target.machine.joined_as)
+    if is_empty_founder and target.rejoins and not planned.get(REJOIN_OPTION):
+        raise DeployError(
+            f"{target.host} has no data, so without {REJOIN_OPTION} its member could"
+            " found an empty cluster. Keep that option until the member has rejoined,"
+            " or replace the member. If the cluster has never served, add --start-empty"
+        )
 
 
 def check_no_empty_founder(targets: Sequence[Target]) -> None:

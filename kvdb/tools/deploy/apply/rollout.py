@@ -57,7 +57,7 @@ from kvdb.tools.deploy.templates import (
     MACHINE_FILE,
     MEMBER_PAIR,
 )
-from kvdb.tools.deploy.versions import record_version
+from kvdb.tools.deploy.versions import listed_versions, record_version
 
 HEALTH_POLL_SECONDS: Final = 0.3
 """Seconds between two checks whether a member has reached the awaited state."""
@@ -467,10 +467,8 @@ class Rollout:
         admin.update_replicas(_replicas(self._found_members))
         # Members that a failed first run has installed may have served since, and a
         # machine that is no longer listed may then have the last copy of their data.
-        may_refound = not any(one.is_ours for one in self.targets) or any(
-            one.machine.peer_url in admin.record.founders for one in self._new_replicas
-        )
-        if self._starts_empty() or (self._is_founding and may_refound):
+        has_begun = listed_versions(admin) or any(one.is_ours for one in self.targets)
+        if self._starts_empty() or (self._is_founding and not has_begun):
             admin.refound(admin.record.machines)
         machines = [
             evolve(
@@ -507,10 +505,11 @@ class Rollout:
         changed = []
         if not target.is_new:
             path = draft.machine_path(target.machine) / CONFIG_FILE
-            changed = options.differences(
-                options.read_options(survey.config, target.host),
-                options.read_options(path.read_text("utf-8"), str(path)),
-            )
+            installed = options.read_options(survey.config, target.host)
+            planned = options.read_options(path.read_text("utf-8"), str(path))
+            if not self._starts_empty():
+                refusals.check_keeps_rejoin(target, planned)
+            changed = options.differences(installed, planned)
         target.details += changed
         if survey.linked_build != target.build:
             target.details.append(f"link kvdb and kvdbctl into {LINK_DIRECTORY}")
