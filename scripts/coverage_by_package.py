@@ -25,12 +25,13 @@ def main(least: float) -> int:
         depth = 3 if path.parts[1] in ("api", "core", "tools") else 2
         package = "/".join(path.parent.parts[:depth])
         _, statements, _, missing, _ = coverage.analysis2(str(path))
-        total, missed = packages.get(package, (0, 0))
-        packages[package] = total + len(statements), missed + len(missing)
+        if statements:  # a folder that only groups packages has none
+            total, missed = packages.get(package, (0, 0))
+            packages[package] = total + len(statements), missed + len(missing)
     failed = False
     print("coverage by package:")
     for package, (total, missed) in sorted(packages.items()):
-        percent = 100 * (total - missed) / max(total, 1)
+        percent = 100 * (total - missed) / total
         failed |= percent < least
         note = f"  below {least:g}%" if percent < least else ""
         print(f"  {package:20} {percent:5.1f}%  of {total} lines{note}")
