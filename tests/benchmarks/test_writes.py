@@ -48,8 +48,10 @@ def test_attempts_go_to_all_in_turn_until_one_is_acknowledged() -> None:
     refused = [a for a in writer.attempts if a.failed]
     assert len(refused) >= 3
     assert all(a.status is None for a in refused)
+    assert refused == writer.attempts[::2]
+    # Attempts overlap, so a later one may be acknowledged first.
     first = writer.acknowledged_since(begun)
-    assert first is writer.attempts[1]
+    assert first.ended == min(a.ended for a in writer.attempts[1::2])
     assert writer.acknowledged_since(time.monotonic()) is None
 
 

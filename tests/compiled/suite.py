@@ -27,15 +27,14 @@ FILES = "the build's own files"
 EXCLUDED = {
     "test_a_container_is_found_wherever_a_member_keeps_it": "a search of `__dict__`",
     "test_every_listed_module_can_be_rewritten": FILES,
+    "test_every_package_names_its_modules": FILES,
     "test_help_version_and_invalid_options": "the build's name in its version",
     "test_nothing_grows_while_the_live_data_stays_the_same": "a search of `__dict__`",
     "test_the_client_alone": FILES,
     "test_a_failed_read_after_a_large_revision_loses_no_change": SEEN_IN_PART,
     "test_a_record_of_unknown_type_is_refused": "a wrong type",
     "test_a_watch_that_catches_up": "a count of Python's calls",
-    "test_no_map_omits_a_module": FILES,
     "test_nothing_waits_for_a_flush_that_cannot_start": SEEN_IN_PART,
-    "test_the_client_alone_lacks_the_former_modules_of_the_server": FILES,
     "test_the_index_agrees_with_a_plain_scan": SEEN_IN_PART,
     "test_the_owner_describes_its_pairs": "a module's docstring",
 }
