@@ -27,6 +27,7 @@ RELEASES = {
     "bd80304": 10,
     "5251bde": 11,
     "128b023": 11,
+    "2444599": 11,
 }
 """Their commits, oldest first, and the peer protocol that each speaks."""
 
