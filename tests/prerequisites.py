@@ -15,7 +15,8 @@ ROOT = Path(__file__).resolve().parent.parent
 
 def advice(missing, extra):
     """Say how to install the packages `missing`, which the `extra` of kvdb has."""
-    return f"The tests need {', '.join(missing)}: run pip install -e '.[{extra}]'"
+    command = f"pip install -c constraints.txt -e '.[{extra}]'"
+    return f"The tests need {', '.join(missing)}: run {command}"
 
 
 def _needed(extras, extra):

@@ -60,7 +60,7 @@ def test_the_running_python_is_supported():
 
 @pytest.mark.parametrize("words", [["env", "PYTHON=false"], ["clean"], ["help"]])
 def test_make_searches_only_if_it_must(tmp_path, words):
-    for name in ("Makefile", "pyproject.toml"):
+    for name in ("Makefile", "pyproject.toml", "constraints.txt"):
         shutil.copy(ROOT / name, tmp_path)
     program(tmp_path / "bin/python3", "touch searched")
     env = {"PATH": f"{tmp_path}/bin:/usr/bin:/bin"}

@@ -35,8 +35,8 @@ def checkout(shell: Shell) -> Shell:
     (here / "scripts").unlink()
     (here / "scripts").mkdir()
     shutil.copy(ROOT / "scripts" / "cluster.py", here / "scripts")
-    (here / "Makefile").symlink_to(ROOT / "Makefile")
-    (here / "pyproject.toml").symlink_to(ROOT / "pyproject.toml")
+    for name in ("Makefile", "pyproject.toml", "constraints.txt"):
+        (here / name).symlink_to(ROOT / name)
     (here / ".venv").symlink_to(sys.prefix)
     (here / "Procfile").write_text(shell.here((ROOT / "Procfile").read_text()))
     (here / ".curlrc").write_text("silent\nshow-error\n")
