@@ -3,8 +3,9 @@ What programs can use of kvdb, one item in a line, as the code and a member tell
 
     python -m tests.releases.surface     adds what is new to surface.txt, for a release
 
-Rules: lines are never removed from that file.  A line has one fact, so that whatever is
-added to kvdb only adds lines.
+Rules: a line is deleted from that file only by hand, together with an upgrade step in
+`changes/`, and no alias stays for it.  A line has one fact, so that whatever is added
+to kvdb only adds lines.
 """
 
 import ast
@@ -217,10 +218,6 @@ def command_line():
     yield from _command(commands.tree, "kvdbctl")
     yield from (f"kvdbctl {a} is {b}" for a, b in common.ALIASES.items())
     yield from (f"kvdbctl exits {n} at {kind.__name__}" for kind, n in main.STATUSES)
-    for name, found in vars(import_module("kvdb.client.errors")).items():  # aliases
-        yield from (
-            f"kvdbctl exits {n} at {name}" for k, n in main.STATUSES if k is found
-        )
     for name, value in vars(console).items():
         if type(value) is int:
             yield f"kvdbctl exits {value} as {name}"

@@ -1,4 +1,4 @@
-"""Nothing that programs could use at a release is missing."""
+"""Nothing that programs could use at the last release goes by accident."""
 
 import os
 import re
@@ -27,7 +27,11 @@ def is_kept(line, found):
 def test_nothing_is_missing(tmp_path):
     released, found = FILE.read_text().splitlines(), surface(tmp_path)
     missing = [line for line in released if not is_kept(line, found)]
-    assert released and not missing, "keep an alias for:\n" + "\n".join(missing)
+    assert released and not missing, (
+        "Bring these back.  If users gain by their removal, instead delete their lines"
+        f" from {FILE.name}, give an upgrade step in changes/, and keep no alias:\n"
+        + "\n".join(missing)
+    )
     if os.environ.get("RELEASE") and not list(ROOT.glob("changes/+*")):
         assert found <= set(released), "run python -m tests.releases.surface"
 
