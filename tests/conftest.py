@@ -71,7 +71,6 @@ SLOW: Final = (
     "client/test_secured.py",
     "api/dashboard",
     "end_to_end",
-    "mutants",
     "simulation",
 )
 """Packages of tests that are marked `slow` as a whole."""

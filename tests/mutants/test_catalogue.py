@@ -11,6 +11,16 @@ from tests.mutants.__main__ import CATALOGUE, ROOT, Verdict, apply, record
 from tests.mutants.catalogue import MUTANTS, Mutant
 
 
+def test_each_quotation_occurs_once_in_the_source() -> None:
+    outdated = [
+        f"{one.name} ({one.file})"
+        for one in MUTANTS
+        if (ROOT / "kvdb" / one.file).read_text().count(one.before) != 1
+    ]
+    assert not outdated, f"adapt these in {CATALOGUE.name}:\n" + "\n".join(outdated)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_mutants_apply_and_compile(mutant: Mutant, tmp_path: Path) -> None:
     copy = tmp_path / "kvdb" / mutant.file
