@@ -73,7 +73,7 @@ spec:
             matchLabels: {app: kvdb}
       containers:
         - name: kvdb
-          image: kvdb:0.13.0
+          image: kvdb:0.14.0
           args: ["--peer-url", "https://$(POD_NAME).kvdb:12379"]
           env:
             - name: POD_NAME
