@@ -297,7 +297,8 @@ class MemberProcess:
         why = "it has not opened its data and its ports yet"
         if run.listening is not None:
             why = (
-                "a majority of its cluster must run and reach each other.  Start the"
+                "a majority of its cluster must run and reach each other, and all"
+                " members if the cluster is new and on several machines.  Start the"
                 " other members, raise timeout, or pass wait=False"
             )
         raise StartError(

@@ -1,27 +1,35 @@
 """
-Lets a founder that has held back use its data directory for another cluster.
+Lets a founder that has only waited use its data directory for another cluster.
 
-A founder records its cluster before it meets any peer, and options cannot change that
-later.  If it then holds back (`kvdb.core.node.members.other_clusters`), it leaves a
-note::
+A founder records its cluster before it meets any peer.  Until it votes or gets data, it
+follows a corrected `--cluster` or `--id`.  If another cluster holds it back
+(`kvdb.core.node.members.other_clusters`), it leaves a note, and then follows `--join`
+too::
 
     <data directory>/log/HELD_BACK    the ids of its instance and its cluster
 
-Rules: only a directory with that note, and without any entry from a leader, is emptied.
-Other founders ignore `--join`, which some scripts pass at every restart.  The instance
-id, the term and the vote stay, so the member forgets nothing that it has told a peer.
+Rules:
+
+* Only a directory without any entry from a leader is emptied.
+* Without the note, a founder ignores `--join`.  Some scripts pass it at every restart,
+  and so do the configurations from `kvdbctl`.  If all joined, none would found.
+* The instance id, the term and the vote stay, so the member forgets nothing that it has
+  told a peer.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import closing
 
 from attrs import frozen
 from twisted.logger import Logger
 
-from kvdb.core.raft.messages import HardState
+from kvdb.core.node.storage.founding_file import FoundingFile
+from kvdb.core.raft.messages import NO_NODE, HardState
 from kvdb.core.store.engine.base import Engines
 from kvdb.core.store.engine.batch import WriteBatch
+from kvdb.core.store.store import Store
 from kvdb.core.store.store_state import BOOTSTRAP_INDEX
 from kvdb.core.wal.filesystem import DiskFull, FileSystem, SyncFailed, replace_file
 from kvdb.core.wal.log import WalIdentity, WriteAheadLog
@@ -69,6 +77,28 @@ class HeldBackNote:
 
 def _text(identity: WalIdentity) -> bytes:
     return b"%016x %016x\n" % (identity.instance_id, identity.cluster_id)
+
+
+def has_only_waited(
+    filesystem: FileSystem, wal: WriteAheadLog, engines: Callable[[], Engines]
+) -> bool:
+    """
+    Whether the member whose log is `wal` is a founder without a vote and without data.
+
+    @param engines: returns the engines of the store, which must not be open.
+    """
+    identity = wal.identity
+    if identity is None or identity.installing or wal.last_index() > BOOTSTRAP_INDEX:
+        return False
+    # Under another id, it could give its vote a second time.
+    if wal.hard_state.vote != NO_NODE:
+        return False
+    # The logs of joining and of restored members are just as short.
+    if FoundingFile(filesystem, wal.directory, identity).read() is None:
+        return False
+    # Beside a damaged or outdated log, the store may be the last copy of the data.
+    with closing(Store.open(engines())) as store:
+        return store.has_no_data(wal.last_index())
 
 
 def undo_founding(wal: WriteAheadLog, engines: Engines, new: WalIdentity) -> None:

@@ -39,11 +39,27 @@ _OLD_RULES: Final = "tests/releases/test_samples.py::TestOldRules"
 _PERMITS: Final = "tests/api/rights/test_permits.py"
 _STORED_PERMITS: Final = "tests/core/store/access/test_permit.py"
 _REJOINS: Final = "tests/simulation/test_rejoins.py"
+_FOUNDERS: Final = "tests/simulation/test_founders.py"
 _WEIGHING: Final = "tests/core/node/writes/test_weighing.py"
 _LINK_ROOM: Final = "tests/core/node/writes/test_link_room.py"
 _REMEMBERED: Final = "tests/core/access/test_remembered_tokens.py"
 
 MUTANTS: Final = (
+    # The start of a new cluster.
+    Mutant(
+        "founders: a majority without data founds a cluster",
+        "core/node/members/other_clusters.py",
+        "(self.waits_for_founders and not self._is_on_loopback())",
+        "False",
+        tests=f"{_FOUNDERS}::test_a_wiped_majority_waits_for_the_survivor",
+    ),
+    Mutant(
+        "founders: corrected options empty a store that has data",
+        "server/held_back.py",
+        "return store.has_no_data(wal.last_index())",
+        "return True",
+        tests="tests/server/test_storage_services.py",
+    ),
     # The rules by which entries of old formats are applied.
     Mutant(
         "old rules: compares have today's limit",

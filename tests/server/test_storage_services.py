@@ -31,6 +31,7 @@ from tests.tools.offline.member import backup_bytes, nothing
 
 ONE = {1: "http://127.0.0.1:1"}
 THREE = {n: f"http://127.0.0.1:{n}" for n in (1, 2, 3)}
+MISTYPED = THREE | {3: "http://127.0.0.1:33"}
 
 
 @define
@@ -61,6 +62,8 @@ class Member:
     cluster: dict[int, str] = field(factory=lambda: ONE)
     join: bool = False
     host: Any = field(factory=Host)
+    vote: int = 0
+    members: dict[int, str] = field(init=False, factory=dict)
 
     def start(self, write: int = 0, cut: int = 0) -> tuple[int, int]:
         """
@@ -88,6 +91,10 @@ class Member:
             data = store_service.data
             assert data is not None
             log, store = data.log, data.store
+            self.members = {one.id: one.url for one in store.members.values()}
+            if self.vote:
+                log.append([], HardState(2, self.vote, log.hard_state.commit))
+                result_of(log.sync())
             for index in range(log.last_index() + 1, log.last_index() + 1 + write):
                 log.append([entry(index, Put(b"/k", b"v"))], HardState(1, 1, index))
                 result_of(log.sync())
@@ -247,6 +254,41 @@ def test_a_founder_may_restart_without_a_store(tmp_path: Path) -> None:
     member = Member(tmp_path / "data", cluster=THREE)
     assert member.start() == (1, 1)
     assert member.start() == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("node_id", "cluster"),
+    [(1, MISTYPED), (3, MISTYPED), (2, THREE), (1, THREE | {4: "http://127.0.0.1:4"})],
+)
+def test_a_founder_that_has_only_waited_follows_its_options(tmp_path, node_id, cluster):
+    member = Member(tmp_path / "data", cluster=THREE)
+    member.start()
+    member.node_id, member.cluster = node_id, cluster
+    assert member.start() == (1, 1)
+    assert member.members == cluster
+    member.node_id, member.cluster = 1, THREE
+    assert member.start(write=1) == (2, 2)
+    assert member.members == THREE
+
+
+@pytest.mark.parametrize("why", ["data", "vote", "join", "no list"])
+def test_other_founders_keep_their_cluster(tmp_path, why):
+    member = Member(tmp_path / "data", cluster=THREE, vote=2 if why == "vote" else 0)
+    started = member.start(write=1 if why == "data" else 0)
+    member.cluster, member.join = ONE if why == "no list" else MISTYPED, why == "join"
+    assert member.start() == started
+    assert member.members == THREE
+
+
+def test_another_list_does_not_empty_a_store_beside_an_outdated_log(tmp_path):
+    member = Member(tmp_path / "data", cluster=THREE)
+    member.start()
+    shutil.copytree(member.data / "log", tmp_path / "copy")
+    member.start(write=20)
+    shutil.rmtree(member.data / "log")
+    shutil.copytree(tmp_path / "copy", member.data / "log")
+    member.cluster = MISTYPED
+    assert "it is an older copy" in refused(member)
 
 
 @pytest.mark.parametrize(

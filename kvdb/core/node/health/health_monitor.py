@@ -201,7 +201,11 @@ class HealthMonitor(RaftObserver):
             return
         self.health.update(found)
         for condition, level in _LEVELS.items():
-            if condition in found and condition not in before:
+            # A founder serves nothing, so its log must say what it waits for now.
+            is_reworded = condition is Condition.HELD_BACK and (
+                found.get(condition) != before.get(condition)
+            )
+            if condition in found and (condition not in before or is_reworded):
                 log.emit(level, "{what}", what=found[condition])
             elif condition in before and condition not in found:
                 log.info("the condition {name} has ended", name=condition.value)
@@ -314,8 +318,9 @@ class HealthMonitor(RaftObserver):
             yield (
                 Condition.REFUSED,
                 f"member {peers[0]} knows this member by an earlier data directory, so"
-                " this member serves no clients and takes no part in the cluster.  If"
-                " it has lost its data, replace it (kvdbctl member replace ID), or"
-                " restore a backup if most members have.  Otherwise check to which"
-                f" address the peer URL of member {peers[0]} resolves",
+                " this member serves no clients and takes no part in the cluster. "
+                " Check that its volume is mounted.  If it has lost its data, replace"
+                " it (kvdbctl member replace ID), or restore a backup if most members"
+                " have.  Otherwise check to which address the peer URL of member"
+                f" {peers[0]} resolves",
             )

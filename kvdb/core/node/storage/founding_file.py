@@ -12,7 +12,8 @@ The file has the records themselves, because a later release may found a cluster
 another store format, in which the same entries have other results.
 
 Rules: only a member that has bootstrapped an empty cluster writes the file; the file
-is valid only beside the log for which it was written; a running member never reads it.
+is valid only beside the log for which it was written; a member reads it only to follow
+corrected options (`kvdb.server.held_back`).
 """
 
 from __future__ import annotations

@@ -38,6 +38,15 @@ def test_founders_wait_for_a_silent_member_and_later_only_warn():
     assert "answers for another cluster" in str(cluster.node(2).status().warnings)
 
 
+@pytest.mark.parametrize("is_recorded", [True, False])
+def test_only_a_recorded_member_takes_a_dispute_for_another_cluster(is_recorded):
+    cluster = without_member_1()
+    run(cluster, ANSWER_SECONDS + 3 if is_recorded else 1)
+    survivor = cluster.node(1).identity
+    cluster.node(2).refused(1, Refusal(RefusalCode.WRONG_INSTANCE, "no", survivor))
+    assert ("another cluster" in str(cluster.node(2).status())) == is_recorded
+
+
 def test_the_election_follows_the_last_answer_at_once():
     cluster = without_member_1()
     run(cluster, 2)
