@@ -67,7 +67,8 @@ class Shared:
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     """Run this copy's member, follow the flags, and campaign to be the scheduler."""
     async with (
-        # This waits for a second copy, because two of three members are a majority.
+        # This waits for a second copy, because two of three members are a majority.  A
+        # new cluster on several machines waits for all three.
         kvdb.embed.start(f"data/{COPY}", use_environment=True, timeout=300) as member,
         member.async_client() as client,
         client.watched_mapping("/flags/", decode=decode_flag) as flags,

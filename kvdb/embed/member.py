@@ -50,7 +50,7 @@ def start(
 
     @param data_dir: the directory for the member's data; it is created if necessary.
     @param wait: False to return as soon as the member has opened its data and ports,
-        without waiting for a majority of its cluster.
+        without waiting for the other members of its cluster.
     @param timeout: the seconds to wait; None for no limit.
     @param restart: whether to restart the member if its process ends unexpectedly.
     @param on_exit: called in another thread each time that process ends unexpectedly.

@@ -265,6 +265,14 @@ def test_certificates_log_in_only_with_client_cert_auth(flag, logs_in):
     assert options.settings().tls.is_login is logs_in
 
 
+def test_a_majority_founds_a_cluster_as_in_etcd():
+    translation = translated()
+    options = TranslatedOptions(translation)
+    options._parse(translation.arguments)
+    assert not options.settings().node.waits_for_founders
+    assert parsed().settings().node.waits_for_founders
+
+
 def test_variables():
     result = translated(
         ETCD_NAME='"a"', ETCD_DATA_DIR="", ETCD_START_SECRET="secret", ETCDCTL_API="3"

@@ -2,10 +2,11 @@
 
 import pytest
 from attrs import evolve
+from twisted.logger import capturedLogs, formatEvent
 
 from kvdb.core.health import Condition
 from kvdb.core.node.members.other_clusters import ANSWER_SECONDS
-from kvdb.core.peer.handshake import Refusal, RefusalCode
+from kvdb.core.peer.handshake import ANONYMOUS, Refusal, RefusalCode
 from tests.core.node.cluster import Cluster
 
 
@@ -61,6 +62,17 @@ def test_a_founder_gives_no_vote_while_another_cluster_answers():
     assert Condition.HELD_BACK in cluster.node(2).health.conditions
     run(cluster, ANSWER_SECONDS + 1)
     assert has_leader(cluster)
+
+
+def test_a_founder_logs_each_new_reason_to_hold_back():
+    cluster = without_member_1()
+    with capturedLogs() as events:
+        run(cluster, 2, refused=(2,))
+        cluster.node(2).refused(1, Refusal(RefusalCode.REMOVED_MEMBER, "no", ANONYMOUS))
+        run(cluster, 2, refused=(2,))
+    text = "\n".join(map(formatEvent, events))
+    assert text.count("answers for another cluster, so") == 1
+    assert text.count("whose members have changed") == 1
 
 
 def test_a_late_founder_completes_the_majority_of_a_cluster_with_data():
