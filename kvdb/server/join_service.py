@@ -18,6 +18,7 @@ from kvdb.core.peer.addresses import parse_peer_url, tcp_dial
 from kvdb.core.peer.handshake import MemberIdentity
 from kvdb.core.peer.joining import IdFinder
 from kvdb.core.raft.messages import NO_NODE
+from kvdb.server.config.new_cluster import advice_without_data
 from kvdb.server.config.settings import Settings
 from kvdb.server.host import Host
 from kvdb.server.preflight import StartupError, cannot_listen
@@ -94,7 +95,11 @@ class JoinService(Service):
             partial(listen_at_peer_url, self._host, self._settings, self._security),
             self._security.dial(tcp_dial(reactor)),
             self._security.authenticator(url),
-            is_rejoining=identity.is_rejoining and self._settings.node.rejoin,
+            # With a token, this member would found a new cluster only by its own file.
+            # Another member's file may be one that a mount had hidden.
+            needs_data=self._settings.cluster_token is not None
+            or (identity.is_rejoining and self._settings.node.rejoin),
+            advice=advice_without_data(self._settings),
         )
         finder.startService()
         self._finder = finder

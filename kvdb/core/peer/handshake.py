@@ -407,7 +407,7 @@ def _wrong_instance(peer: MemberIdentity) -> Refusal:
         RefusalCode.WRONG_INSTANCE,
         f"member {peer.node_id} was known with another data directory; a member that"
         " lost its data may have forgotten a vote, so it cannot rejoin under its old"
-        " id: start it with its original directory, or replace it"
+        " id: mount its volume and start it with its original directory, or replace it"
         f" (kvdbctl member replace {peer.node_id})",
     )
 

@@ -14,7 +14,7 @@ Rules:
   directory, or as removed;
 * only offers from the cluster of the listed members count, because another cluster may
   still dial an address that it once had;
-* a member that rejoins takes no id from one that has no data, because the two could
+* with `needs_data`, no id is taken from a member without data, because the two could
   found an empty cluster beside the real one;
 * the instance id must be durable beforehand: a member that accepts it holds the id to
   that data directory from then on.
@@ -107,7 +107,8 @@ class IdFinder(Service):
     @param instance_id: the random id of this member's data directory.
     @param listed: the peer URLs of members of the cluster to join.  If there is none
         besides `url`, any cluster that dials is joined.
-    @param is_rejoining: whether this member has learned that its cluster has data.
+    @param needs_data: whether only a member with data may tell this one its id.
+    @param advice: what the operator should check first while this member waits.
     """
 
     def __init__(
@@ -120,14 +121,15 @@ class IdFinder(Service):
         dial: Dial,
         authenticator: Authenticator = accept_any,
         *,
-        is_rejoining: bool = False,
+        advice: str,
+        needs_data: bool = False,
     ) -> None:
         self.result: Deferred[MemberIdentity] = Deferred()
         self.waiting_for = (
             f"waiting for the cluster to connect to {url} and tell this member its id."
-            f"  If it is not added yet, run: kvdbctl member add {shell_word(url)}."
-            "  Otherwise check"
-            " that the members run and can reach that URL"
+            f"  {advice}.  If it is not added yet, run: kvdbctl member add"
+            f" {shell_word(url)}.  Otherwise check that the members run and can reach"
+            " that URL"
         )
         self._clock = clock
         self._url = url
@@ -137,7 +139,7 @@ class IdFinder(Service):
         self._listen = listen
         self._exchanges = Exchanges(clock, dial)
         self._authenticator = authenticator
-        self._is_rejoining = is_rejoining
+        self._needs_data = needs_data
         self._offers: dict[tuple[str, ...], Hello] = {}
         self._collecting: IDelayedCall | None = None
         self._reminder: IDelayedCall | None = None
@@ -219,7 +221,7 @@ class IdFinder(Service):
         @raise IdTaken: the offered id belongs to another data directory.
         """
         offers = await self._of_listed_cluster(offers)
-        if self._is_rejoining:
+        if self._needs_data:
             offers = await self._of_members_with_data(offers)
         # Without the cluster's id, the handshake fails unless the id is a member's.
         responses = await gatherResults(
@@ -252,9 +254,9 @@ class IdFinder(Service):
             for node_id in taken & self._taken_before:
                 raise IdTaken(
                     f"{self._url} is the peer URL of member {node_id}, which has"
-                    " already run with another data directory.  Start it with that"
-                    " directory (--data-dir); if that is lost, run: kvdbctl member"
-                    f" replace {node_id}"
+                    " already run with another data directory.  Check that its volume"
+                    " is mounted, and start it with that directory (--data-dir); if"
+                    f" that is lost, run: kvdbctl member replace {node_id}"
                 )
         self._taken_before = taken
         if problem is not None:

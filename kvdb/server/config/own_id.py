@@ -65,8 +65,8 @@ def why_no_id(settings: Settings) -> str | None:
         return None
     return (
         f"--peer-url: {url} is not in --cluster, and {settings.data_dir} has no data:"
-        " add the URL there to create a new cluster, or use --join to join a running"
-        " one"
+        " check that its volume is mounted.  Otherwise add the URL there to create a"
+        " new cluster, or use --join to join a running one"
     )
 
 

@@ -39,7 +39,7 @@ class State(enum.Enum):
 
     EMPTY = enum.auto()
     """There is no data.  The process asks until a member can tell, or all say that they
-    have no data either.  With `--join`, it asks only once."""
+    have no data either.  With `--join`, it asks until one can tell or dials it."""
     USABLE = enum.auto()
     """The data opens.  The process asks briefly, and starts if no member can tell."""
     REJOINING = enum.auto()

@@ -36,7 +36,7 @@ def find(network, *listed):
         return Endpoint(network, host(HERE), target)
 
     urls = [url(node) for node in listed]
-    finder = IdFinder(network.clock, url(HERE), INSTANCE, urls, listen, dial)
+    finder = IdFinder(network.clock, url(HERE), INSTANCE, urls, listen, dial, advice="")
     results = []
     finder.result.addBoth(results.append)
     finder.startService()
