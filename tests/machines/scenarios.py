@@ -32,7 +32,7 @@ SCENARIOS = (
         (
             *(steps.install, steps.change_option, steps.undo_failure, steps.renew),
             *(steps.rotate_ca, steps.replace, steps.reboot, steps.empty_disk),
-            *(steps.keep_backups, programs.run_program),
+            *(steps.boot_without_volumes, steps.keep_backups, programs.run_program),
         ),
     ),
     Scenario(

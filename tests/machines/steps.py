@@ -231,6 +231,43 @@ def empty_disk(site):
     assert site.invocations() == invocations
 
 
+def boot_without_volumes(site):
+    """Start all members without their data; they must wait until it is mounted."""
+    data, machines = "/var/lib/kvdb/data", site.machines
+
+    def waits(host):
+        status = "systemctl show --value --property=StatusText kvdb"
+        return "waits for its cluster" in machines.as_root(host, status)
+
+    with site.watched():
+        for host in site.options:
+            machines.as_root(host, f"systemctl stop kvdb; mv {data} /var/lib/volume")
+        for host in site.options:
+            machines.as_root(host, "systemctl start kvdb")
+        # Each has then heard from all others that they have no data either.
+        for host in site.options:
+            journal = "journalctl -o cat -u kvdb -n 1"
+            until(
+                lambda h=host, j=journal: (
+                    waits(h) and machines.as_root(h, j).count("no data either") == 2
+                ),
+                f"{host} waits",
+                120,
+            )
+        assert "mount it" in site.type(APPLY, REFUSED)
+        assert all(map(waits, site.options))
+        invocations = site.invocations()
+        for host in site.options:
+            machines.as_root(
+                host, f"mv {data} /var/lib/hidden; mv /var/lib/volume {data}"
+            )
+        machines.type(f"{ADMIN} health --wait 120")
+    assert site.invocations() == invocations
+    for host in site.options:
+        machines.as_root(host, "rm -r /var/lib/hidden")
+    assert_nothing_to_apply(site)
+
+
 def set_nightly_backup(site, is_on):
     path = record_path(site)
     text = re.sub(r"(?m)^nightly-backup = .*\n", "", path.read_text())

@@ -3717,4 +3717,25 @@ MUTANTS: Final = (
         "            pass\n",
         tests="tests/core/peer/test_long_messages.py",
     ),
+    Mutant(
+        "--start-empty founds a cluster beside a store",
+        "tools/deploy/apply/founding.py",
+        " and not any(one.survey.has_store for one in targets)",
+        "",
+        tests="tests/tools/deploy/apply/test_founding.py",
+    ),
+    Mutant(
+        "the file for a new cluster is kept",
+        "server/storage_services.py",
+        "            self._delete_new_cluster_file()\n",
+        "",
+        tests="tests/end_to_end/test_new_cluster_file.py",
+    ),
+    Mutant(
+        "the file of an earlier attempt founds a cluster",
+        "server/config/new_cluster.py",
+        ' if found["cluster-token"] == token else None',
+        "",
+        tests="tests/server/config/test_new_cluster.py",
+    ),
 )

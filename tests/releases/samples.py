@@ -85,10 +85,10 @@ from kvdb.tools.deploy.apply.refounding import Refounding
 
 versions._author = lambda: "ann@laptop"
 with open_administrator(Path("kvdb-cluster/admin"), datetime.now(UTC)) as admin:
-    versions.record_version(admin, [], False)
+    versions.record_version(admin, [])
     others = [machine.peer_url for machine in admin.record.machines]
     admin.add_machine(4, "https://127.0.0.5:12379", others, is_replica=True)
-    versions.record_version(admin, [], True)
+    versions.record_version(admin, [])
     run = SimpleNamespace(_admin=admin)
     Refounding._note_unfinished(run, "--recover", host="127.0.0.2", cluster_id="1f")
 """

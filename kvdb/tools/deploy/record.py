@@ -184,7 +184,7 @@ class Record:
     @ivar ca_days: the validity of a new CA, in days.
     @ivar bin_dir: the directory of `kvdb` and `kvdbctl` on the machines.
     @ivar founders: the peer URLs of the first members, in the order of their ids.
-        Change them only when those members get new addresses.
+        `kvdbctl` writes it, and it matters only until the cluster is founded.
     @ivar clients: the users for whom `cert issue` has made certificates.
     @ivar machines: the machines, each with one member.
     @ivar certificate_names: further hosts for which each member's certificate is valid,

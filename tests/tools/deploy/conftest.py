@@ -6,6 +6,7 @@ import pytest
 
 from kvdb.tools.deploy.administrator import create_cluster, new_machine
 from kvdb.tools.deploy.record import Record
+from kvdb.tools.deploy.templates import with_new_token
 
 HOSTS = ["10.0.0.1", "fd00::2", "db3.example.org"]
 
@@ -18,7 +19,7 @@ def cheap_secrets(cheap_secrets):
 @pytest.fixture
 def record():
     machines = [new_machine(host, 12379) for host in HOSTS]
-    return Record(
+    record = Record(
         port=12380,
         listen_host="",
         days=365,
@@ -28,6 +29,7 @@ def record():
         clients=[],
         machines=machines,
     )
+    return with_new_token(record)
 
 
 @pytest.fixture

@@ -79,7 +79,7 @@ def test_unusable_user_names_are_refused(admin, name):
 
 def test_a_replacement_updates_the_profiles_and_keeps_edits_and_data(admin):
     first, *others = admin.record.machines
-    (admin.machine_path(first) / "data").mkdir()
+    (admin.machine_path(first) / "data/log").mkdir()
     client = admin.issue("ann", 1, renew=False)
     with (admin.path / "profile.toml").open("a") as profile:
         profile.write("timeout = 9\n")
@@ -88,7 +88,7 @@ def test_a_replacement_updates_the_profiles_and_keeps_edits_and_data(admin):
     assert admin.add_machine(4, first.peer_url, urls) == new
     assert new.installation != first.installation
     assert read_toml(admin.machine_path(new) / "kvdb.toml")["join"] is True
-    assert len(list(admin.path.parent.glob("kvdb-10.0.0.1.old-*/data"))) == 1
+    assert len(list(admin.path.parent.glob("kvdb-10.0.0.1.old-*/data/log"))) == 1
     admin.add_machine(5, "https://[FD00::4]:12379", urls)
     endpoints = [
         f"https://{h}:12380" for h in ("[fd00::2]", others[1].host, "[fd00::4]")

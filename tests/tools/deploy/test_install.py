@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from attrs import evolve
 
+from kvdb.core.wal.aside import NEW_CLUSTER_FILE
 from kvdb.server.config.options import Options
 from kvdb.tools.deploy import rotation
 from kvdb.tools.deploy.administrator import create_cluster
@@ -51,6 +52,21 @@ def test_the_first_installation(system, source):
     assert system.commands[-1] == "systemctl restart kvdb.service"
 
 
+@pytest.mark.parametrize("directory", ["/var/lib/kvdb/data", "/srv/kvdb/data"])
+def test_only_a_first_installation_may_found_a_cluster(
+    admin, system, source, directory
+):
+    options = admin.record.options | {"data-dir": directory}
+    admin.change(evolve(admin.record, options=options))
+    admin.refresh()
+    system.install(source)
+    file = system.root / directory[1:] / NEW_CLUSTER_FILE
+    assert read_toml(file)["cluster"] == admin.record.founders
+    file.unlink()
+    system.install(source, update=True)
+    assert not file.exists()
+
+
 def test_a_renewal_keeps_edits_and_does_not_restart(admin, system, source):
     system.install(source)
     etc = system.root / "etc/kvdb"
@@ -65,7 +81,7 @@ def test_a_renewal_keeps_edits_and_does_not_restart(admin, system, source):
 def test_a_replacement_moves_the_data_aside_once(admin, system, source):
     system.install(source)
     state = system.root / "var/lib/kvdb"
-    (state / "data/old").mkdir(parents=True)
+    (state / "data" / NEW_CLUSTER_FILE).rename(state / "data/old")
     first, *others = admin.record.founders
     admin.add_machine(4, first, others)
     with pytest.raises(DeployError, match="add --replace"):

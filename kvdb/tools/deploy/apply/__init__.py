@@ -13,6 +13,7 @@ Begin with `rollout`.
     rollout     checks all machines, and changes them in an order that keeps a majority
     plan        the choices of the operator, and the findings about each machine
     survey      the state of a machine, as its agent describes it
+    founding    whether the machines may found an empty cluster
     refusals    the cases in which the directory contradicts the machines
     renewal     which certificates are installed, and when they are renewed
     releases    which release each machine gets, and where its wheel comes from

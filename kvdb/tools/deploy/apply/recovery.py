@@ -373,5 +373,6 @@ def _best(logs: Mapping[str, dict[str, Any]], targets: list[Target]) -> Target |
 def _no_survivor(logs: Mapping[str, dict[str, Any]], survivors: list[Target]) -> str:
     reasons = "".join(f" ({t.host}: {logs[t.host]['error']})" for t in survivors)
     return (
-        f'no survivor has data that can be used{reasons}: see "apply --restore BACKUP"'
+        f"no survivor has data that can be used{reasons}: check that the volumes are"
+        ' mounted, or see "apply --restore BACKUP"'
     )

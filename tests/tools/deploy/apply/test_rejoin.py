@@ -85,11 +85,9 @@ def test_a_replaced_member_can_enter_its_emptied_directories(site):
     assert (machine.data / "store").stat().st_mode & 0o777 == 0o700
 
 
-def test_the_survivor_of_a_recovery_rejoins_through_the_later_members(record):
-    first, *others = record.machines
-    record = evolve(record, founders=[first.peer_url])
-    assert not member_options(record, first)["join"]
-    record = evolve(record, machines=[first, *(evolve(m, joined_as=2) for m in others)])
-    options = member_options(record, first)
-    assert (options["join"], len(options["cluster"])) == (True, 3)
-    assert not member_options(evolve(record, options={}), first)["join"]
+@pytest.mark.parametrize("options", [{}, {"rejoin": True}, {"join": False}])
+def test_every_member_joins_through_the_present_machines(record, options):
+    first = record.machines[0]
+    record = evolve(record, founders=[first.peer_url], options=options)
+    found = member_options(record, first)
+    assert (found["join"], len(found["cluster"])) == (True, 3)
