@@ -99,8 +99,8 @@ class RefusedMembers:
             page = manual_page("guides/troubleshooting.md", "Conflicting members")
             return f"Keep its data directory, and see {page}"
         remedy = (
-            "Start it with its intact data directory, or run kvdbctl member replace"
-            f" {node_id}"
+            "Mount its volume and start it with its intact data directory, or run"
+            f" kvdbctl member replace {node_id}"
         )
         if self.raft.leader != NO_NODE:
             return remedy

@@ -41,12 +41,14 @@ def findings(members: Sequence[Member], views: Sequence[Status]) -> Iterator[str
     @param views: the status of each member that has given one.
     """
     answered = {view.id for view in views}
+    # The member for which a founder without data waits may have the last copy.
+    is_awaited = any("held-back" in view.conditions for view in views)
     for one in members:
         if one.connected is False:
+            advice = f".  If it is gone for good, run kvdbctl member replace {one.id}"
             yield (
                 f"member {one.id} at {one.url} is unreachable: start it, or check its"
-                " log and the network.  If it is gone for good, run kvdbctl member"
-                f" replace {one.id}"
+                f" log and the network{'' if is_awaited else advice}"
             )
         elif one.id not in answered:
             # Only a member itself knows its alarms and warnings.

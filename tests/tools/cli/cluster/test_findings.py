@@ -44,3 +44,10 @@ def test_a_member_without_a_leader_is_named_only_if_there_is_one():
     views = [view(conditions=["no-leader"])]
     assert list(findings(MEMBERS, views))
     assert not list(findings([Member(1, "http://db1:1", "candidate")], views))
+
+
+def test_nobody_is_told_to_replace_the_member_for_which_founders_wait():
+    members = [*MEMBERS, Member(2, "http://db2:1", "follower", connected=False)]
+    assert "member replace 2" in str(list(findings(members, [view()])))
+    waiting = view(conditions=["held-back"])
+    assert "replace" not in str(list(findings(members, [waiting])))
