@@ -52,7 +52,7 @@ def advice_without_data(settings: Settings) -> str:
     if settings.cluster_token is None:
         return advice
     return (
-        f"{advice}.  Only if the whole cluster is new, put data/{NEW_CLUSTER_FILE} of"
-        f" this machine's directory from kvdbctl init into {settings.data_dir}, and"
-        " restart this member"
+        f"{advice}.  Only if the whole cluster is new, move data/{NEW_CLUSTER_FILE} of"
+        f" this machine's directory from kvdbctl init into {settings.data_dir}, leave"
+        " no copy under a mount point, and restart this member"
     )

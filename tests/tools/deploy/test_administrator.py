@@ -77,6 +77,16 @@ def test_unusable_user_names_are_refused(admin, name):
         admin.issue(name, 1, renew=False)
 
 
+def test_a_host_that_is_corrected_before_the_first_start_is_a_founder(admin):
+    *kept, last = admin.record.machines
+    machines = [*kept, evolve(last, host="corrected.example.org")]
+    admin.change(evolve(admin.record, machines=machines))
+    admin.refresh()
+    for one in machines:
+        file = read_toml(admin.machine_path(one) / "data/new-cluster.toml")
+        assert file["cluster"] == [machine.peer_url for machine in machines]
+
+
 def test_a_replacement_updates_the_profiles_and_keeps_edits_and_data(admin):
     first, *others = admin.record.machines
     (admin.machine_path(first) / "data/log").mkdir()
