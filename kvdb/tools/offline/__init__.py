@@ -12,6 +12,7 @@ Tools for backups, and for the data directories of stopped members.  Begin with
     whole_log      rebuilds a store from a log that begins at an empty founding
     sources        opens any backup, and etcd's files, for every command that reads them
     restore        creates the members of a new cluster from a backup
+    accounts       reads and replaces the users and roles, for `apply --restore`
     recover        creates a new cluster from the data of one member
     readdress      gives the members of a stopped cluster new addresses
     fsck           checks a data directory, with the modules in checks/
@@ -23,7 +24,7 @@ Tools for backups, and for the data directories of stopped members.  Begin with
 Rules:
 
 * nothing here needs a reactor or a running cluster;
-* log and store of a member are never changed;
+* log and store of a member that has run are never changed;
 * a new directory gets its final name only when it is complete and durable;
 * keys are shown only on request, and values never.
 """

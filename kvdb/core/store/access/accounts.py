@@ -19,7 +19,8 @@ grants are limited.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import chain
 from typing import Final
 
 from attrs import define, evolve, field, frozen
@@ -34,7 +35,7 @@ from kvdb.core.store.access.account_change import (
 )
 from kvdb.core.store.codecs.field_codec import FieldReader, encode_text
 from kvdb.core.store.commands import Outcome, OutcomeStatus, Reason
-from kvdb.core.store.engine.base import Engine
+from kvdb.core.store.engine.base import Engine, Pair
 from kvdb.core.store.engine.batch import WriteBatch
 from kvdb.core.store.layout import (
     ACCOUNTS_KEY,
@@ -168,18 +169,35 @@ class AccountTable:
     @classmethod
     def load(cls, engine: Engine) -> AccountTable:
         """Load all users and roles from an engine."""
-        users = {
-            name[1:]: decode_user(data)
-            for name, data in engine.scan(USER_PREFIX, USER_END)
-        }
-        roles = {
-            name[1:]: decode_role(data)
-            for name, data in engine.scan(ROLE_PREFIX, ROLE_END)
-        }
-        data = engine.get(ACCOUNTS_KEY)
-        return cls(
-            users, roles, AccountState() if data is None else decode_accounts(data)
+        state = engine.get(ACCOUNTS_KEY)
+        return cls.of_records(
+            chain(
+                engine.scan(USER_PREFIX, USER_END),
+                engine.scan(ROLE_PREFIX, ROLE_END),
+                [] if state is None else [(ACCOUNTS_KEY, state)],
+            )
         )
+
+    @classmethod
+    def of_records(cls, records: Iterable[Pair]) -> AccountTable:
+        """Decode the engine records of users and roles, and of their global state."""
+        table = cls()
+        for key, data in records:
+            if key.startswith(USER_PREFIX):
+                table.users[key[1:]] = decode_user(data)
+            elif key.startswith(ROLE_PREFIX):
+                table.roles[key[1:]] = decode_role(data)
+            else:
+                table.state = decode_accounts(data)
+        return table
+
+    def records(self) -> dict[bytes, bytes]:
+        """Return the engine records of the whole table."""
+        return {
+            ACCOUNTS_KEY: encode_accounts(self.state),
+            **{USER_PREFIX + n: encode_user(one) for n, one in self.users.items()},
+            **{ROLE_PREFIX + n: encode_role(one) for n, one in self.roles.items()},
+        }
 
     def change(self, batch: WriteBatch, command: ChangeAccounts) -> Outcome:
         """
@@ -207,14 +225,6 @@ class AccountTable:
         return True
 
     # Writing.
-
-    def write_all(self, batch: WriteBatch) -> None:
-        """Add the whole table to `batch`, for a new store."""
-        self._set_state(batch, self.state)
-        for name, user in self.users.items():
-            self._put_user(batch, name, user)
-        for name, grants in self.roles.items():
-            self._put_role(batch, name, grants)
 
     def _set_state(self, batch: WriteBatch, state: AccountState) -> None:
         self.state = state

@@ -26,11 +26,11 @@ from kvdb.tools.cli.runtime.offline_command import (
     line,
     note,
     note_from_threads,
+    note_restored_accounts,
     note_revision_jump,
     offline_command,
     print_result,
     progress_bar,
-    warn_unlocked,
 )
 from kvdb.tools.cli.runtime.options import FILE_NAME
 from kvdb.tools.offline.backups.continuous_restore import restore_point
@@ -265,4 +265,6 @@ def restore_continuous(
             by_hand=True,
         )
     note_revision_jump()
-    warn_unlocked(made.was_locked, cluster.without_accounts)
+    note_restored_accounts(
+        made.has_authentication, made.was_locked, cluster.without_accounts
+    )

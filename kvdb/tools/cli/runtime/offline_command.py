@@ -270,6 +270,26 @@ def warn_unlocked(was_locked: bool, without_accounts: bool) -> None:
         )
 
 
+def note_restored_accounts(
+    has_authentication: bool, was_locked: bool, without_accounts: bool
+) -> None:
+    """Say who can use a restored cluster.  `apply` compares the accounts instead."""
+    if was_locked or without_accounts:
+        warn_unlocked(was_locked, without_accounts)
+    elif has_authentication:
+        note(
+            "users, passwords and roles are as in the backup: repeat any later deletion"
+            " of a user, change of a password, or revocation",
+            by_hand=True,
+        )
+    else:
+        note(
+            "users and roles are as in the backup, which has authentication off.  It"
+            " stays off unless the members have --initial-accounts or an access file",
+            by_hand=True,
+        )
+
+
 def _user(number: int) -> str:
     try:
         return pwd.getpwuid(number).pw_name

@@ -22,6 +22,7 @@ Begin with `rollout`.
     installed   derives the record from the files on the machines
     source      the wheel, checkout, git URL or installation from which kvdb comes
     refounding  what `restore` and `recovery` share: data for a new cluster
+    accounts    whose users and roles a restored cluster gets
     members     asks the members, from their own machines
     tunnel      a TLS connection to a member, through the agent
     connection  one ssh session with the agent on a machine

@@ -143,6 +143,7 @@ class RestoredFromEtcd:
     revision: int
     contents: EtcdContents
     was_locked: bool
+    has_authentication: bool
 
 
 def restore_etcd(
@@ -181,7 +182,9 @@ def restore_etcd(
         )
         # With an origin, the first leader would advance the revision.
         write_log(disk, made, node_id, store, None if is_move else FROM_ETCD)
-    return RestoredFromEtcd(cluster_id, revision, copy.contents, was_locked)
+    return RestoredFromEtcd(
+        cluster_id, revision, copy.contents, was_locked, store.accounts.state.is_enabled
+    )
 
 
 def verify_etcd(
@@ -277,7 +280,7 @@ class _Copy:
         contents.alarms = frozenset(_ALARM_NAMES.get(one, str(one)) for one in alarms)
         contents.accounts, contents.locked_out = read_accounts(reader)
         if self._with_accounts:
-            contents.accounts.write_all(batch)
+            batch.changes.update(contents.accounts.records())
         contents.leases = _copy_leases(reader, batch)
         kept_from = compacted if self._with_history else MAX_REVISION
         replay = KeyReplay.into(engine, kept_from, is_strict=not is_intact)
