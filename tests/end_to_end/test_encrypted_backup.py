@@ -56,6 +56,30 @@ def test_backup_files(tmp_path, monkeypatch):
     assert b"truncated" in run("snapshot", "verify", file, status=1).stderr
 
 
+def test_a_series_is_encrypted_to_the_members_recipient(tmp_path, monkeypatch):
+    key, own = new_key(tmp_path / "key"), new_key(tmp_path / "own")
+    nightly, others, lacking = (tmp_path / name for name in ("a", "b", "c"))
+    for directory in (nightly, others, lacking):
+        directory.mkdir()
+    (lacking / "pyrage.py").write_text("raise ImportError")
+    with local_cluster(tmp_path, 1, "--backup-recipient", key.public) as cluster:
+        monkeypatch.setenv("KVDB_ENDPOINTS", cluster.leader().url)
+        run("put", "/a", "hidden")
+        without_age = os.environ | {"PYTHONPATH": str(lacking)}
+        refused = run("snapshot", "save", nightly, status=1, env=without_age)
+        assert b"pip install pyrage" in refused.stderr and not list(nightly.iterdir())
+        run("snapshot", "save", nightly, "--keep", 1)
+        run("snapshot", "save", f"file://{tmp_path}/url")
+        run("snapshot", "save", others, "--recipient", own.public)
+        assert b"hidden" in run("snapshot", "save", "-").stdout
+    for file, its_key in (
+        (*nightly.glob("*.backup.age"), key),
+        (*tmp_path.glob("url/*/full/*"), key),
+        (*others.glob("*.backup.age"), own),
+    ):
+        assert b"hidden" in pyrage.decrypt(file.read_bytes(), [its_key.identity])
+
+
 def write_and_back_up(cluster, key, value):
     """Write a key, wait until the backup has it, and return its revision."""
     leader = cluster.leader()
