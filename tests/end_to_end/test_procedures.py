@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from tests.end_to_end.guide_cluster import GuideCluster, guide_cluster, toml_blocks
 from tests.end_to_end.typed_pages import type_page, typed_headings
 from tests.support import ROOT
-from tests.support.console_docs import Shell, Step, matches
+from tests.support.console_docs import Shell, Step, matches, steps_of
 from tests.support.processes import until
 
 INSTALL = "docs/guides/install.md"
@@ -42,6 +43,17 @@ def test_a_cluster_from_init_and_its_changes(tmp_path: Path) -> None:
         cluster.type(MEMBERS, *change_members)
     finally:
         cluster.shell.end()
+
+
+@pytest.mark.skipif(not shutil.which("etcdctl"), reason="etcdctl is not installed")
+def test_the_way_back_to_etcd(tmp_path: Path) -> None:
+    with guide_cluster(tmp_path) as cluster:
+        cluster.run("kvdbctl apply", "kvdbctl put /greeting hello")
+        assert "cert issue root" in cluster.run("! kvdbctl auth disable")
+        steps = steps_of("docs/guides/etcd.md", "Move back to etcd")
+        cluster.shell.type([*steps, Step("new auth enable", ["..."])])
+        assert b"hello" in (tmp_path / "kvdb.db").read_bytes()
+        assert "hello" in cluster.run("kvdbctl get /greeting")
 
 
 def test_two_sites(tmp_path: Path) -> None:

@@ -49,6 +49,7 @@ task.react(put)
 
 ROOT = {"Authorization": "Basic " + b64encode(b"root:apple").decode()}
 KEY = json.dumps({"key": b64encode(b"/k").decode()})
+DISABLE = ("POST", "/v3/auth/disable", "{}", ROOT)
 ENABLING = [
     ("user/add", {"name": "root", "password": "apple"}),
     ("user/grant", {"user": "root", "role": "root"}),
@@ -181,7 +182,9 @@ def test_only_the_own_machine_is_served_without_accounts(start):
         try:
             requests.put(create)
             assert next(stream).canceled
-            assert member.ask("POST", "/v3/auth/disable", "{}", ROOT)[0] == 200
+            status, body = member.ask(*DISABLE)
+            assert status == 400 and b"repeat this call there" in body
+            assert member.ask(*DISABLE, source=OWN)[0] == 200
             requests.put(create)
             with pytest.raises(grpc.RpcError, match="only its own machine"):
                 next(stream)
@@ -254,7 +257,16 @@ def test_a_trusted_ca_requires_a_certificate_until_there_are_accounts(start, tmp
     with httpx.Client(http1=False, http2=True, verify=with_certificate) as h2:
         assert h2.get(f"{member.url}/k").content == b"v"
     member.enable_accounts(tls=with_certificate)
+    status, body = member.ask(*DISABLE, source=OWN)
+    assert status == 400 and b"cert issue root" in body
+    with (
+        grpc.secure_channel(f"{OWN}:{member.port}", trusted) as channel,
+        pytest.raises(grpc.RpcError, match="cert issue root"),
+    ):
+        login = [("authorization", ROOT["Authorization"])]
+        call(channel, "etcdserverpb.Auth/AuthDisable", login)
     assert member.ask("GET", "/k", None, ROOT)[0] == 200
+    assert member.ask(*DISABLE, tls=with_certificate)[0] == 200
 
 
 def test_an_embedded_member_with_a_trusted_ca_serves_its_own_client(tmp_path):

@@ -52,6 +52,7 @@ class Caller:
     @ivar deadline: the time, in seconds of the clock, at which the call is ended.
     @ivar action: describes the call to the audit log and `top`; None if unobserved.
     @ivar connection: identifies the client's connection, equal for all its calls.
+    @ivar has_certificate: whether the client has a verified one; None without TLS.
     """
 
     metadata: Mapping[str, str] = field(repr=False)  # some are secret
@@ -60,6 +61,7 @@ class Caller:
     deadline: float | None = None
     action: Action | None = None
     connection: Hashable = field(default=None, repr=False)
+    has_certificate: bool | None = None
 
     def note_write(self, revision: int) -> None:
         """Tell the audit log the revision of a write, if the response lacks it."""

@@ -36,6 +36,7 @@ from kvdb.api.queries.deletion import Deletions
 from kvdb.api.queries.forwarded_renewals import RenewalForwarder
 from kvdb.api.queries.range_query import SortMemory
 from kvdb.api.queries.renewals import Renewals
+from kvdb.api.rights.protection import Protection
 from kvdb.common.lanes import Turns
 from kvdb.core.access.guard import Guard
 from kvdb.core.database import Database
@@ -57,6 +58,7 @@ def make_services(
     deletions: Deletions | None = None,
     sorting: SortMemory | None = None,
     renewals: Renewals | None = None,
+    protection: Protection | None = None,
 ) -> Services:
     """
     Create the handlers of all methods of etcd's API, for both gRPC and JSON.
@@ -73,6 +75,7 @@ def make_services(
     @param deletions: owns the deletions that proceed in parts; by default, a new owner.
     @param sorting: the memory for sorted ranges; by default, a new budget.
     @param renewals: batches the renewals that are served here; by default, a new queue.
+    @param protection: whom the member serves without access control; None for all.
     """
     permissions = Permissions(guard, database.health)
     backend = Backend(
@@ -86,7 +89,7 @@ def make_services(
         sorting=sorting or SortMemory(),
         deletions=deletions or Deletions(),
     )
-    keys, auth = KV(backend), Auth(backend)
+    keys, auth = KV(backend), Auth(backend, protection)
     services = {
         **keys.services(),
         **RangeStream(keys).services(),

@@ -32,6 +32,7 @@ class ApiRequest:
     @ivar certificate_name: the common name in the client's verified certificate; None
         if it has none, if certificates are required, or if a browser presented it for a
         foreign web page.
+    @ivar has_certificate: whether the client has a verified one; None without TLS.
     @ivar action: describes the request to the audit log and `top`; None if unobserved.
         A handler adds what neither the URL nor the response shows.
     @ivar has_passed_barrier: whether the check of access has waited for a read barrier,
@@ -58,6 +59,7 @@ class ApiRequest:
         default=lambda: UNRESTRICTED, repr=False
     )
     certificate_name: str | None = None
+    has_certificate: bool | None = field(default=None, kw_only=True)
     action: Action | None = None
     has_passed_barrier: bool = False
     permit_revision: int = 0

@@ -109,6 +109,7 @@ def make_site(
         deletions=deletions,
         sorting=sorting,
         renewals=own_renewals,
+        protection=settings.protection,
     )
     activity = Activity(database, clock, guard, audit)
     ledger = Ledger(clock, limit_hits, CallActions(activity, database))

@@ -9,6 +9,7 @@ Rules:
 
 * Accounts or an access file end this protection, also at run time.  A member may not
   have applied that yet, so it passes a read barrier before it refuses a request.
+* A client that would then be refused cannot disable accounts.
 * Probes, metrics and the status, which show no key, are served to everybody.
 """
 
@@ -29,6 +30,12 @@ ONLY_CERTIFICATES: Final = (
     "this member has no access control, so it serves only clients with a certificate"
     " from its --trusted-ca-file: present one, or enable accounts with one"
 )
+
+_BEFORE_DISABLING: Final = {
+    ONLY_THIS_MACHINE: "serves only its own machine: repeat this call there",
+    ONLY_CERTIFICATES: "serves only clients with a certificate from its"
+    " --trusted-ca-file: repeat this call with one (kvdbctl cert issue root)",
+}
 
 UNPROTECTED_CALLS: Final = frozenset(
     {
@@ -67,3 +74,11 @@ class Protection:
         if self.is_local and address != self.own_address and not is_loopback(address):
             return ONLY_THIS_MACHINE
         return ""
+
+    def objection_to_disabling(self, address: str, has_certificate: bool | None) -> str:
+        """Return why a client would lock itself out by disabling accounts, if so."""
+        objection = self.objection(address, has_certificate)
+        return objection and (
+            "accounts stay enabled, because you could not enable them again.  Without"
+            f" them, this member {_BEFORE_DISABLING[objection]}"
+        )

@@ -62,6 +62,7 @@ from kvdb.api.etcd.messages import (
 )
 from kvdb.api.etcd.permissions import check_all
 from kvdb.api.etcd.services.kv import check_outcome
+from kvdb.api.rights.protection import Protection
 from kvdb.common.key_range import KeyRange
 from kvdb.common.tasks import wait_for
 from kvdb.core.access.guard import AccessDenied, Guard, TooBusy, TooManyFailures
@@ -185,9 +186,14 @@ def _encode_new_name(name: str) -> bytes:
 
 @define(slots=True, eq=False)
 class Auth:
-    """etcd's service `Auth`, which manages users and roles and issues tokens."""
+    """
+    etcd's service `Auth`, which manages users and roles and issues tokens.
+
+    @ivar protection: whom the member serves without accounts; None for all.
+    """
 
     backend: Backend
+    protection: Protection | None = None
 
     def services(self) -> Services:
         """Return the handlers of the service `Auth`, by the full name of the method."""
@@ -236,10 +242,21 @@ class Auth:
         if command.kind is AccountChange.GRANT_KEYS and command.grant is not None:
             self.backend.check_range(command.grant.keys)
         await self.backend.linearize(caller, [ADMIN])
-        if command.kind is AccountChange.DISABLE and guard.has_initial_accounts:
-            await self._record_enabling()
+        if command.kind is AccountChange.DISABLE:
+            self._refuse_lockout(caller)
+            if guard.has_initial_accounts:
+                await self._record_enabling()
         await self._propose(command)
         return response(header=self.backend.header())
+
+    def _refuse_lockout(self, caller: Caller) -> None:
+        """Raise `EtcdError` if this member would refuse `caller` without accounts."""
+        if self.protection is not None:
+            why = self.protection.objection_to_disabling(
+                caller.address, caller.has_certificate
+            )
+            if why:
+                raise EtcdError(Code.FAILED_PRECONDITION, why)
 
     async def _record_enabling(self) -> None:
         """

@@ -273,6 +273,7 @@ def _caller_of(request: ApiRequest) -> Caller:
         None,
         action,
         request.connection,
+        request.has_certificate,
     )
 
 

@@ -235,7 +235,13 @@ class GrpcService:
         if name in _ADDING_METHODS and (refusal := self._early_refusal(deadline)):
             return self._refuse(stream, name, unavailable(refusal), action)
         caller = Caller(
-            Metadata(head), stream.address, user, deadline, action, stream.connection
+            Metadata(head),
+            stream.address,
+            user,
+            deadline,
+            action,
+            stream.connection,
+            stream.has_certificate,
         )
         reader = MessageReader(encoding, self._max_message_bytes)
         method = service.method

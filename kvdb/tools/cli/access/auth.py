@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import click
 
-from kvdb.client.errors import ClientError
 from kvdb.tools.cli.access.account_calls import Accounts, UsesAccessFile
 from kvdb.tools.cli.runtime.options import Group
 from kvdb.tools.cli.runtime.session import Session, short_job
@@ -30,14 +29,18 @@ async def enable(session: Session) -> None:
 @auth.command("disable")
 @short_job
 async def disable(session: Session) -> None:
-    """Let every client that is served do everything.  Users and roles are kept."""
+    """
+    Let every client that is served do everything.  Users and roles are kept.
+
+    The member refuses this if it would then no longer serve you.
+    """
     await Accounts(session).change("disable")
     _show(session, is_enabled=False)
-    try:
-        await Accounts(session).are_enabled()
-    except ClientError as error:
-        # Without accounts, the member may no longer serve this very client.
-        session.note(f"warning: a further request has failed: {error}")
+    session.note(
+        "members with --trusted-ca-file, as from init, now serve only clients with a"
+        " certificate.  Others serve everybody if they have --listen-host, and"
+        " otherwise only their own machine"
+    )
 
 
 @auth.command("rotate-key")
@@ -66,6 +69,8 @@ async def status(session: Session) -> None:
 
 
 def _show(session: Session, is_enabled: bool) -> None:
-    text = "enabled" if is_enabled else "disabled: every client may do everything"
+    text = "enabled"
+    if not is_enabled:
+        text = "disabled: every client that is served may do everything"
     value = {"enabled": is_enabled, "access_file": False}
     session.result(value, f"accounts are {text}")
