@@ -1,6 +1,7 @@
 """etcd's probes, on the client port and on the metrics listeners."""
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from kvdb.api.http.site import SPARE_CONNECTIONS
 from kvdb.api.rest.context import RestSettings
@@ -75,6 +76,15 @@ def test_an_outage_fails_readiness_and_not_liveness():
     }.items():
         assert served.status("GET", target) == status, target
     assert "\n[-]linearizable_read failed: " in served.text("GET", "/readyz")
+
+
+def test_slow_reads_fail_health_and_not_readiness(monkeypatch):
+    served = monitored(*settled(1))
+    monkeypatch.setattr(
+        "kvdb.api.rest.handlers.probes.barrier_of", lambda *_, **__: Deferred()
+    )
+    assert served.status("GET", "/readyz") == 200
+    assert served.json("/health")["reason"] == "timed out waiting for a quorum"
 
 
 def test_the_report_lists_the_checks_that_ran():
