@@ -107,7 +107,8 @@ async def answer_unavailable(request: Request, error: Exception) -> JSONResponse
 @app.get("/flags")
 async def read_flags(shared: SharedState) -> dict[str, bool]:
     """Return all flags from this copy's memory, which works even without a majority."""
-    return dict(shared.flags.snapshot())
+    # `items` leaves out a flag that has never had a valid value.
+    return dict(shared.flags.items())
 
 
 @app.put("/flags/{name}", status_code=204)

@@ -166,8 +166,12 @@ def check_that_a_typo_is_no_missing_key(found):
         with pytest.raises(ValueError) as raised:
             contents.get("bad", 0)
         assert raised.value.__cause__ is contents.errors["bad"]
-        assert (dict(contents), len(contents)) == ({"good": 1}, 1)
-        assert "bad" not in contents
+        for copy in (dict, lambda mapping: {**mapping}):
+            with pytest.raises(ValueError, match="'bad' cannot be decoded"):
+                copy(contents)
+        assert "bad" in contents and set(contents.keys()) == {"good", "bad"}
+        assert (dict(contents.items()), len(contents)) == ({"good": 1}, 1)
+        assert (list(contents), list(contents.values())) == (["good"], [1])
         assert contents.get("missing", 7) == 7
 
 
@@ -205,6 +209,7 @@ def test_a_callback_can_compare_a_correction_with_the_past(cluster, client):
     put_all(cluster, {"/m/bad": "2"})
     first, correction = changes
     assert (correction.before.get("bad"), correction.after["bad"]) == (None, 2)
+    assert "bad" not in correction.before and dict(correction.before) == {"good": 1}
     with pytest.raises(ValueError):
         first.after.get("bad")
 
