@@ -1,5 +1,5 @@
 """
-Tells programs for etcd's v2 API that `kvdb etcd` does not serve it.
+Tells programs for etcd's v2 API that kvdb does not serve it.
 
 To kvdb, the paths of that API are ordinary keys.  A write of v2 would store its form as
 the value and ignore the conditions in it, so every request for a lock would succeed.
