@@ -13,7 +13,7 @@ from attrs import define, field
 
 from kvdb.common.key_range import ALL_KEYS
 from kvdb.core.store.commands import REVISION_STEP
-from kvdb.core.store.restored_revisions import EPOCH_MS
+from kvdb.core.store.restored_revisions import CLOCK_START, EPOCH_MS, REVISIONS_PER_MS
 from kvdb.core.store.store import Store
 from kvdb.core.store.store_state import BOOTSTRAP_INDEX
 from simulation.checks.linearizability import Violation
@@ -61,7 +61,7 @@ class Advance:
         if self.restored_at is None:
             is_right = revision == self.initial + REVISION_STEP
         else:
-            seconds = revision / 1e6 + EPOCH_MS / 1000
+            seconds = ((revision - CLOCK_START) / REVISIONS_PER_MS + EPOCH_MS) / 1000
             is_right = self.restored_at - 0.002 <= seconds <= now + 0.002
         if not is_right:
             raise Violation(

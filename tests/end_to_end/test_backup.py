@@ -211,7 +211,7 @@ def restore(
 
 def is_of_the_clock(revision: int) -> bool:
     """Whether `revision` is a moment of the last ten minutes."""
-    return 0 <= time.time() - EPOCH_MS / 1000 - revision / 10**6 < 600
+    return 0 <= time.time() - EPOCH_MS / 1000 - (revision - 4 * 10**13) / 10**5 < 600
 
 
 def check_restored(new: LocalCluster, made: dict[str, Any], old_id: str) -> None:

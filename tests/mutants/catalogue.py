@@ -2678,15 +2678,15 @@ MUTANTS: Final = (
     Mutant(
         "a clock that is behind leaves the restored revision",
         "core/store/restored_revisions.py",
-        "if revision < microseconds <",
-        "if microseconds <",
+        " and revision < counted else",
+        " else",
         tests="tests/core/node/test_first_entry.py",
     ),
     Mutant(
         "a clock in the far future sets the revision",
         "core/store/restored_revisions.py",
-        "microseconds < MAX_CLOCK_REVISION else",
-        "microseconds else",
+        "time_ms < MAX_CLOCK_MS and",
+        "time_ms and",
         tests="tests/core/node/test_first_entry.py",
     ),
     Mutant(

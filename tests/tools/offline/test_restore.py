@@ -161,7 +161,7 @@ def test_an_id_that_is_not_in_the_cluster(tmp_path: Path, backup: Path) -> None:
         restore(real_disk(), str(backup), str(tmp_path / "4"), 4, NEW, nothing)
 
 
-@pytest.mark.parametrize(("revision", "step"), [(10**13 - 1, STEP), (10**13, 10**6)])
+@pytest.mark.parametrize(("revision", "step"), [(10**13 - 1, STEP), (10**13, 10**5)])
 def test_the_default_step_does_not_outrun_the_clock(revision: int, step: int) -> None:
     assert moved_on(revision, None) == revision + step
     assert moved_on(revision, STEP) == revision + STEP

@@ -242,8 +242,8 @@ def warn_owner(directory: str, owner: tuple[int, int] | None) -> None:
 def note_revision_jump() -> None:
     """Say that the new cluster will not stay at the revision that was printed."""
     note(
-        "when the cluster starts, its revision will jump to the microseconds since"
-        " 2026, so that none is used twice: check the machines' clocks first",
+        "when the cluster starts, its revision will jump to a number that follows from"
+        " the time, so that none is used twice: check the machines' clocks first",
         by_hand=True,
     )
 
