@@ -231,6 +231,22 @@ def test_writes_keep_the_index_complete_at_little_cost(scanned, is_shuffled):
     assert len(scanned) <= 4 * key_blocks.BLOCK_KEYS
 
 
+def test_the_header_of_a_record_counts_between_two_looks_at_the_clock(
+    scanned, monkeypatch
+):
+    monkeypatch.setattr(
+        "kvdb.core.store.ranges.key_index.TIMED_BYTES", 10 * RECORD.size
+    )
+    store = new_store()
+    for number in range(200):
+        do(store, Put(b"%03d" % number, b""))
+    store.time_limit = lambda: lambda: True
+    for _ in range(30):
+        scanned.clear()
+        assert store.read(ALL_KEYS, 1, 1 << 20).count == 1
+        assert len(scanned) < key_blocks.BLOCK_KEYS / 4
+
+
 def test_a_short_read_loads_no_whole_block_from_a_slow_disk(scanned):
     store = new_store()
     for number in range(200):
