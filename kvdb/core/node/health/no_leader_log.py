@@ -125,8 +125,9 @@ class NoLeaderLog(RaftObserver):
                 f" {listed}"
             )
         return (
-            f"{what}: check that no firewall closes its peer port, and that"
-            f" {self.url} leads to it from the other machines"
+            f"{what}.  If it has a new address, the others find that once their DNS"
+            " has dropped the old one.  Otherwise check that no firewall closes its"
+            f" peer port, and that {self.url} leads to it from the other machines"
         )
 
     def _warn_not_added(self) -> None:

@@ -157,8 +157,8 @@ def _plain_instructions(new: NewMember, uses_access_file: bool | None) -> Instru
     elif uses_access_file is None:
         notes.append("if the other members have --access-file, add it to the command")
     notes.append(
-        f"run this on {host}, with --listen-host and any tuning options if the other"
-        " members have them:"
+        f"unless a StatefulSet or the like starts the member, run this on {host}, with"
+        " --listen-host and any tuning options if the other members have them:"
     )
     return Instructions(notes, [shlex.join(words)])
 
