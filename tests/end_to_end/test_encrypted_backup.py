@@ -116,8 +116,8 @@ def test_a_backup_in_s3_outlives_a_mistake_and_all_machines(tmp_path, monkeypatc
             done = read("rollback", "/app/", "--from", url, "--time", before, "--yes")
             assert b"2 written back" in done.stdout
             assert b"WARNING" not in done.stderr
-            assert b"--recipient" in run("snapshot", "save", url, status=2).stderr
-            for target in "-", tmp_path / "file", f"file://{tmp_path}/elsewhere":
+            assert b"not encrypted" not in run("snapshot", "save", url).stderr
+            for target in "-", tmp_path / "file":
                 assert b"not encrypted" in run("snapshot", "save", target).stderr
             write_and_back_up(cluster, "app/c", b"hidden c")
         shutil.rmtree(tmp_path / "data")

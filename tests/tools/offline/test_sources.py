@@ -71,10 +71,12 @@ def test_a_compressed_file_is_named(tmp_path, read):
 def test_a_directory_of_backups(tmp_path, read):
     (directory := tmp_path / "backups").mkdir()
     shell = Shell(FakeCluster())
-    newest = directory / "kvdb-20200101T000000Z.backup"  # the clock was set back
-    for path in (directory / "kvdb-20210101T000000Z.backup", newest):
+    older, newest = (directory / f"kvdb-{n}0101T000000Z.backup" for n in (2021, 2020))
+    for path in (older, newest):
         shell.run("put", f"/{path.name}", "value")
         assert shell.run("snapshot", "save", str(path))[0] == 0
+    assert_refused(read(directory), "name one of the files")
+    older.rename(directory / "kvdb-20190101T000000Z.backup")
     for code, text in read(directory):
         assert code == 0, text
         assert f"using {newest}" in text

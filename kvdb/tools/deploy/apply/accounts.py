@@ -98,7 +98,10 @@ class Accounts:
         self._replacement, self._given_back = None, ""
         related = [one for one in self._shown.values() if _may_be_related(one, backup)]
         own = [self._shown[host] for host in self._own_hosts if host in self._shown]
-        current = max(related or own, key=lambda one: one.state.revision, default=None)
+        # An interrupted restore has given the first machines the backup's accounts with
+        # today's count of changes, so among equals the last one counts.
+        candidates = reversed(related or own)
+        current = max(candidates, key=lambda one: one.state.revision, default=None)
         if self._choice is Choice.CURRENT and current is None:
             raise DeployError(
                 f"no machine can show today's users and roles: {_TAKE_BACKUP}"
@@ -124,13 +127,15 @@ class Accounts:
                 f" intruder's, and {_TAKE_BACKUP}"
             )
         chosen = current if self._choice is Choice.CURRENT else backup
-        # The count of changes must not go back.  Otherwise the next withdrawal would
+        # The counters must not go back.  Otherwise earlier and later withdrawals would
         # seem older than the backups that were taken before this restore.
-        count = max(current.state.revision, backup.state.revision)
-        if chosen is current or (related and count > backup.state.revision):
-            self._replacement = evolve(
-                chosen, state=evolve(chosen.state, revision=count)
-            )
+        state = evolve(
+            chosen.state,
+            revision=max(current.state.revision, backup.state.revision),
+            revoked=max(current.state.revoked, backup.state.revoked),
+        )
+        if chosen is current or (related and state != backup.state):
+            self._replacement = evolve(chosen, state=state)
 
     def steps(self) -> list[str]:
         """Say for the plan what happens to the users and roles."""

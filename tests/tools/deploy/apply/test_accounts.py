@@ -143,6 +143,18 @@ def test_a_withdrawal_after_a_restore_counts_for_later_backups_too(restore):
         restore(changed(restored, change("DELETE_USER", b"ann")), backup=later)
 
 
+def test_a_restore_of_an_earlier_backup_does_not_forget_a_withdrawal(restore):
+    later = changed(BACKUP, change("ADD_USER", b"eve"))
+    _, restored = restore(changed(later, change("DELETE_USER", b"eve")))
+    with pytest.raises(DeployError, match="eve"):
+        restore(restored, backup=later)
+
+
+def test_an_interrupted_restore_does_not_pass_for_todays_accounts(restore):
+    _, switched = restore(WITHOUT_ANN, choice=Choice.BACKUP)
+    assert restore(switched, WITHOUT_ANN, choice=Choice.CURRENT)[1] == WITHOUT_ANN
+
+
 @pytest.mark.parametrize(("table", "build"), [(None, "0.14.0-1"), (BACKUP, "0.13.0-1")])
 def test_the_plan_says_if_no_machine_can_show_its_accounts(restore, table, build):
     assert "no machine can show" in restore(table, build=build)[0]
