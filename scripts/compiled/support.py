@@ -83,6 +83,10 @@ def closed_if_dropped(is_coroutine: bool) -> Any:
 def cache(cls: type, name: str) -> None:
     """Make `name` a `cached_property` again: mypyc makes it a read-only `property`."""
     if isinstance(found := vars(cls)[name], property):
-        cached: Any = cached_property(found.__get__)
+        # Python 3.14 copies the function's `__module__`, which `found.__get__` lacks.
+        def compute(instance: object) -> Any:
+            return found.__get__(instance)
+
+        cached: Any = cached_property(compute)
         cached.__set_name__(cls, name)
         setattr(cls, name, cached)
