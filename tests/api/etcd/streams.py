@@ -47,6 +47,7 @@ class MemoryStream:
     headers: Headers
     address: str = "192.0.2.1"
     certificate_name: str | None = None
+    has_certificate: bool | None = field(default=None, kw_only=True)
     is_full: bool = False
     frames: list[Any] = field(factory=list)
     expected: list[int] = field(factory=list)

@@ -643,6 +643,17 @@ def later_backup(part, monkeypatch):
         return backup_of(store)
 
 
+@pytest.fixture
+def without_recipients(monkeypatch):
+    """Spare a scripted member the request for its status."""
+
+    async def none(session):
+        return ()
+
+    monkeypatch.setattr("kvdb.tools.cli.files.snapshot_save._members_recipients", none)
+
+
+@pytest.mark.usefixtures("without_recipients")
 @pytest.mark.parametrize("part", ["backup", "snapshot", "store"])
 def test_snapshots_of_a_later_release_are_kept(shell, tmp_path, monkeypatch, part):
     data = later_backup(part, monkeypatch)
@@ -714,6 +725,7 @@ def test_an_old_snapshot_that_cannot_be_read(shell: Shell, tmp_path: Path) -> No
     assert len(list(tmp_path.glob("kvdb-1970*.backup"))) == 1
 
 
+@pytest.mark.usefixtures("without_recipients")
 def test_an_invalid_snapshot_replaces_none(shell: Shell, tmp_path: Path) -> None:
     """Its checksum is right, but it could not be restored."""
     put_script(shell.cluster, 1, stream(backup(b"x" * 3000)))
@@ -1385,7 +1397,8 @@ def test_shell_completion(
     ("group", "words"), [(commands.tree, []), (commands.snapshot, ["snapshot"])]
 )
 def test_commands_are_listed_as_they_describe_themselves(shell, group, words):
-    for name, listed in group.commands.items():
+    for name in group.list_commands(click.Context(group)):
+        listed = group.commands[name]
         _, command, _ = group.resolve_command(click.Context(group), [name])
         assert command.callback is not None
         assert command.name == name

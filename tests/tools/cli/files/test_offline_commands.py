@@ -534,8 +534,9 @@ def test_restore_into_an_own_directory_does_not_warn(
 ) -> None:
     one = ["--id", "1", "--cluster", "1=http://127.0.0.1:1"]
     result = run("snapshot", "restore", backup, "--data-dir", tmp_path / "1", *one)
-    [remark] = result.stderr.splitlines()
+    remark, accounts = result.stderr.splitlines()
     assert (status(result), "revision will jump" in remark) == (0, True)
+    assert "authentication off" in accounts and "--initial-accounts" in accounts
 
 
 @pytest.mark.parametrize("place", ["log", "store"])

@@ -105,7 +105,7 @@ def test_each_withdrawal_on_the_most_advanced_machine_needs_a_choice(
     expected = rf"since: {named}\. .*eve\\x0a.*--accounts current.*--accounts backup"
     with pytest.raises(DeployError, match=expected):
         restore(BACKUP, today, None)
-    assert restore(BACKUP, today, choice=Choice.CURRENT)[1] == today
+    assert restore(BACKUP, today, choice=Choice.CURRENT)[1].records() == today.records()
     step, table = restore(BACKUP, today, choice=Choice.BACKUP)
     assert named in step and table.users == BACKUP.users
 
@@ -152,7 +152,8 @@ def test_a_restore_of_an_earlier_backup_does_not_forget_a_withdrawal(restore):
 
 def test_an_interrupted_restore_does_not_pass_for_todays_accounts(restore):
     _, switched = restore(WITHOUT_ANN, choice=Choice.BACKUP)
-    assert restore(switched, WITHOUT_ANN, choice=Choice.CURRENT)[1] == WITHOUT_ANN
+    _, kept = restore(switched, WITHOUT_ANN, choice=Choice.CURRENT)
+    assert kept.users == WITHOUT_ANN.users
 
 
 @pytest.mark.parametrize(("table", "build"), [(None, "0.14.0-1"), (BACKUP, "0.13.0-1")])

@@ -373,7 +373,7 @@ def test_accounts(restored):
         for name in (b"root", b"costly", b"empty")
     ] == [True, False, False]
     assert "need a new password" in notes
-    assert notes.endswith(": costly, empty\n")
+    assert ": costly, empty\n" in notes and "are as in the backup" in notes
 
 
 def test_without_accounts(restored):
