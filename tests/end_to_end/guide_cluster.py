@@ -36,10 +36,12 @@ TOOLS = {
             *) exit 1;;
         esac""",
     "apply-here": """
+        # As for apply, another list of members is no reason for a restart.
+        options() { grep -sv -e '^cluster = ' -e '^#' $MACHINE/$1 || true; }
         kvdbctl apply --write-only
         for MACHINE in kvdb-cluster/kvdb-127.0.0.?; do
             export MACHINE
-            if ! cmp -s $MACHINE/kvdb.toml $MACHINE/started.toml; then
+            if [ "$(options kvdb.toml)" != "$(options started.toml)" ]; then
                 (systemctl stop kvdb; systemctl start kvdb) &
             elif [ -e $MACHINE/twistd.pid ]; then
                 kill -HUP $(cat $MACHINE/twistd.pid)
