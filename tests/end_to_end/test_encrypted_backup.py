@@ -66,7 +66,7 @@ def test_a_series_is_encrypted_to_the_members_recipient(tmp_path, monkeypatch):
         monkeypatch.setenv("KVDB_ENDPOINTS", cluster.leader().url)
         run("put", "/a", "hidden")
         without_age = os.environ | {"PYTHONPATH": str(lacking)}
-        refused = run("snapshot", "save", nightly, status=1, env=without_age)
+        refused = run("snapshot", "save", nightly, status=2, env=without_age)
         assert b"pip install pyrage" in refused.stderr and not list(nightly.iterdir())
         run("snapshot", "save", nightly, "--keep", 1)
         run("snapshot", "save", f"file://{tmp_path}/url")
