@@ -5,8 +5,11 @@ Deleting a user is the only way to revoke a certificate, and people restore afte
 intrusion.  So the backup's accounts may let in whom the cluster has since locked out.
 Today's may have an intruder's user instead, or only root if the cluster is new.
 
-Rule: if a restore would give back a right that its cluster has withdrawn since the
-backup, the operator chooses.
+Rules:
+
+* If a restore would give back a right that its cluster has withdrawn since the backup,
+  the operator chooses.
+* So they do if only some stores can be read, because the others may be further ahead.
 """
 
 from __future__ import annotations
@@ -34,6 +37,10 @@ MAX_NAMED_ACCOUNTS: Final = 20
 """The most users, and the most roles, that a message names."""
 
 _TAKE_BACKUP: Final = "--accounts backup takes the backup's users and roles"
+_CHOOSE: Final = (
+    "Choose: --accounts current keeps today's users and roles, even an intruder's, and"
+    f" {_TAKE_BACKUP}"
+)
 
 
 class Choice(StrEnum):
@@ -58,6 +65,7 @@ class Accounts:
         self._choice = choice
         self._report = report
         self._shown: dict[str, AccountTable] = {}  # by host
+        self._unread_hosts: list[str] = []
         self._own_hosts: list[str] = []
         self._replacement: AccountTable | None = None
         self._given_back = ""
@@ -72,16 +80,22 @@ class Accounts:
 
     def read_current(self, targets: Sequence[Target]) -> bool:
         """Read the machines' accounts, and return whether they have changed."""
-        before, self._shown = self._shown, {}
+        before = _records(self._shown), self._unread_hosts
         self._own_hosts = [one.host for one in targets if one.is_ours]
+        self._unread_hosts = []
         for target in (one for one in targets if one.survey.has_store):
             data = templates.data_directory(self._admin.record, target.machine)
             try:
-                if (table := shown_on(target, data)) is not None:
-                    self._shown[target.host] = table
+                table = shown_on(target, data)
             except DeployError as error:
                 self._report(f"warning: users and roles cannot be read: {error}")
-        return _records(before) != _records(self._shown)
+                table = None
+            if table is None:
+                # What it has shown before stays, since a failure undoes no withdrawal.
+                self._unread_hosts.append(target.host)
+            else:
+                self._shown[target.host] = table
+        return before != (_records(self._shown), self._unread_hosts)
 
     @property
     def are_shown(self) -> bool:
@@ -123,8 +137,13 @@ class Accounts:
                 "the backup would give back what the cluster has withdrawn since:"
                 f" {self._given_back}. "
                 + (f"Today's accounts have other rights for {added}. " if added else "")
-                + "Choose: --accounts current keeps today's users and roles, even an"
-                f" intruder's, and {_TAKE_BACKUP}"
+                + _CHOOSE
+            )
+        if related and self._unread_hosts and self._choice is None:
+            raise DeployError(
+                f"the users and roles on {', '.join(self._unread_hosts)} cannot be"
+                " read, so the backup may give back what the cluster has withdrawn"
+                f" since. {_CHOOSE}"
             )
         chosen = current if self._choice is Choice.CURRENT else backup
         # The counters must not go back.  Otherwise earlier and later withdrawals would

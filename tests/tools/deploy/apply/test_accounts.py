@@ -130,6 +130,13 @@ def test_no_choice_is_needed_if_nothing_is_given_back(restore, today):
     assert table is None or (table.users, table.roles) == (BACKUP.users, BACKUP.roles)
 
 
+def test_a_lagging_machine_does_not_decide_for_one_that_cannot_be_read(restore):
+    with pytest.raises(DeployError, match=r"cannot be read.*--accounts current"):
+        restore(BACKUP, None)
+    assert restore(BACKUP, None, choice=Choice.BACKUP)[1] is None
+    assert restore(BACKUP, None, choice=Choice.CURRENT)[1].users == BACKUP.users
+
+
 def test_a_backup_without_authentication_needs_a_choice(restore):
     backup = changed(BACKUP, change("DISABLE"))
     with pytest.raises(DeployError, match="access without a login"):
