@@ -96,6 +96,27 @@ def test_fencing_stops_the_write_of_a_former_holder(cluster, monkeypatch):
     assert client.get("/report").value == b"done"
 
 
+def test_a_worker_gives_shards_to_a_newcomer_and_takes_them_back(cluster):
+    names = run([CONNECT, *python_blocks("recipes.md", "Divide shards among workers")])
+    client, shards, owned = names["client"], [str(n) for n in range(20)], []
+
+    def work(mine):
+        cluster.advance(1)
+        owned.append(dict(mine))
+        if len(owned) == 2:
+            client.put("/ingest/workers/b", "")
+        elif len(owned) == 5:
+            lost = owned[1].keys() - mine.keys()
+            assert not any(client.txn([owned[1][one]]).succeeded for one in lost)
+            assert client.txn(mine.values()).succeeded
+            client.delete("/ingest/workers/b")
+        return len(owned) < 8
+
+    names["own_shards"]("a", shards, work)
+    assert 0 < len(owned[4]) < len(owned[1]) == len(owned[-1]) == 20
+    assert client.count("/ingest/") == 0
+
+
 def test_a_blocking_leader_outlasts_an_outage_and_its_own_failure(cluster):
     tokens = []
 
