@@ -95,6 +95,13 @@ def process_states(pid: int | None = None) -> dict[int, ProcessState]:
     }
 
 
+def process_ids() -> list[int]:
+    """Return the id of every process, on Linux much faster than `process_states`."""
+    if not _has_proc():
+        return list(process_states())
+    return [int(name) for name in os.listdir(_PROC) if name.isdigit()]
+
+
 def _has_proc() -> bool:
     return os.path.exists(_PROC / "self/stat")
 

@@ -106,6 +106,12 @@ def test_keys_and_the_state_of_the_cluster(ctl):
     assert json.loads(ctl("status", "--check", "--json")) == {"findings": []}
 
 
+def test_a_command_follows_a_prefix(ctl):
+    ctl("put", "/followed/a", "1")
+    printed = ctl("watch", "/followed/", "--exec", "cat >&2; kill $PPID", status=143)
+    assert json.loads(printed) == {"a": "1"}
+
+
 def test_a_wrong_host_name(ctl):
     url = ctl.url.replace("127.0.0.1", "127.1")
     assert "for another host name" in ctl("--endpoints", url, "get", "/k", status=6)

@@ -261,7 +261,7 @@ def test_a_check_that_hangs_leaves_no_process(member, start, tmp_path, number):
         *("--register", "/s=1", "--check", "sleep 600 & echo $! >>pids; wait"),
         *("--", "sleep", "600"),
         program=kvdbctl_with(
-            "kvdb.tools.cli.keys.run.health_check.CHECK_LIMIT_SECONDS", 1
+            "kvdb.tools.cli.keys.run.registrar.CHECK_LIMIT_SECONDS", 1
         ),
     )
     until(lambda: len(pids.read_text().split()) > 1, "a second check runs")
@@ -273,7 +273,7 @@ def test_a_check_that_hangs_leaves_no_process(member, start, tmp_path, number):
 
 def test_the_orphans_of_killed_checks_are_reaped(member, start, tmp_path):
     *python, code = kvdbctl_with(
-        "kvdb.tools.cli.keys.run.health_check.CHECK_LIMIT_SECONDS", 1
+        "kvdb.tools.cli.keys.run.registrar.CHECK_LIMIT_SECONDS", 1
     )
     # A subreaper inherits orphans as process 1 does, and needs no privilege.
     adopt = "import ctypes; ctypes.CDLL(None).prctl(36, 1, 0, 0, 0); "

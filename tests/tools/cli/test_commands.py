@@ -187,6 +187,14 @@ def test_a_retry_with_an_idempotency_key(shell: Shell) -> None:
     assert shell.run("put", "/k", "2", *more) == (4, b"")
 
 
+def test_a_watch_shows_the_lease_of_a_key(shell: Shell) -> None:
+    shell.run("put", "/a", "v", "--ttl", "600")
+    shell.run("put", "/b", "v")
+    out = shell.run("watch", "--since=0", "--count=2", "--json")[1]
+    leases = [json.loads(line).get("lease") for line in out.splitlines()]
+    assert leases == [shell.json("get", "/a")["lease"], None]
+
+
 def test_watch(shell: Shell) -> None:
     shell.run("put", "/k", "-", input=b"a\\\n\xff")
     shell.run("put", "/k2", "v")

@@ -422,6 +422,17 @@ def read_secret(option: str, path: str) -> str:
     return text
 
 
+def at_most_once(
+    context: click.Context, parameter: click.Parameter, values: tuple[str, ...]
+) -> str | None:
+    """Return an option's only value.  Click would silently drop all but the last."""
+    if len(values) > 1:
+        raise click.BadParameter("it can be given only once")
+    if values and not values[0].strip():
+        raise click.BadParameter("it is empty")
+    return values[0] if values else None
+
+
 def key_argument(text: str, or_all: bool = False) -> bytes:
     """
     A key or a prefix from the command line, as its original bytes.

@@ -6,6 +6,5 @@
     command         the options, and the start of the program
     variables       --env: turns keys into environment variables
     overrides       --env: which source wins, in each spelling of a name
-    registrar       --register: keeps the key while the program is healthy
-    health_check    --check: runs one check
+    registrar       --register and --check: keeps the key while the program is healthy
 """

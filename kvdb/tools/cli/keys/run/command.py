@@ -23,21 +23,10 @@ from click.core import ParameterSource
 from kvdb.client.arguments import LOCK_SECONDS
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.tools.cli.keys.run.variables import read_variables
-from kvdb.tools.cli.runtime.options import Count, key_argument
+from kvdb.tools.cli.runtime.options import Count, at_most_once, key_argument
 from kvdb.tools.cli.runtime.session import Job, Session, ShortJob
 from kvdb.tools.cli.runtime.signals import surviving_user_signals
 from kvdb.tools.cli.runtime.wrapping import WrapperCommand, inherited_environment
-
-
-def _at_most_once(
-    context: click.Context, parameter: click.Parameter, values: tuple[str, ...]
-) -> str | None:
-    """Return an option's only value.  Click would silently drop all but the last."""
-    if len(values) > 1:
-        raise click.BadParameter("it can be given only once")
-    if values and not values[0].strip():
-        raise click.BadParameter("it is empty")
-    return values[0] if values else None
 
 
 def _folder(prefix: str) -> bytes:
@@ -73,7 +62,7 @@ def _folder(prefix: str) -> bytes:
 @click.option(
     "--register",
     multiple=True,
-    callback=_at_most_once,
+    callback=at_most_once,
     metavar="KEY=VALUE",
     help="Keep this one key in existence while COMMAND runs.",
 )
@@ -87,7 +76,7 @@ def _folder(prefix: str) -> bytes:
 @click.option(
     "--check",
     multiple=True,
-    callback=_at_most_once,
+    callback=at_most_once,
     metavar="COMMAND",
     help="Keep the key only while this shell command succeeds.",
 )

@@ -19,14 +19,22 @@ from kvdb.client.recipes.registration import (
     keep_registered,
 )
 from kvdb.common.escaping import escaped
-from kvdb.tools.cli.keys.run.health_check import run_check
 from kvdb.tools.cli.runtime.session import Session
+from kvdb.tools.cli.runtime.shell_command import run_shell
+
+CHECK_LIMIT_SECONDS: Final = 5.0
+"""Seconds after which a check is killed, and counts as failed."""
 
 CHECK_PAUSE_SECONDS: Final = 2.0
 """Seconds from the end of one check to the start of the next."""
 
 MAX_FAILED_CHECKS: Final = 3
 """The number of failed checks in a row at which the key is removed."""
+
+
+async def run_check(session: Session, command: str) -> str | None:
+    """Run a check, and return why it has failed, or None if it has succeeded."""
+    return await run_shell(session.reactor, command, CHECK_LIMIT_SECONDS)
 
 
 class Registrar:
