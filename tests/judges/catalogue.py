@@ -305,7 +305,7 @@ JUDGES: Final = (
     Judge("etcd3gw", etcd3gw, 40),
     Judge("tooz", tooz, 82),
     Judge("traefik", with_traefik, 11),
-    Judge("coredns", with_coredns, 25),
+    Judge("coredns", with_coredns, 27),
     Judge("dynamo", with_dynamo, 7),
     Judge("patroni-etcd3", patroni_client, 26),
     Judge("patroni", with_patroni, 13),

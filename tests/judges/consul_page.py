@@ -1,5 +1,6 @@
 """
-The commands of docs/guides/consul.md work as shown, with the real CoreDNS and dig.
+The commands of docs/guides/consul.md work as shown, with the real CoreDNS, dig
+and HAProxy.
 
 The page needs a cluster from `kvdbctl init`, so this part of the judge `coredns` runs
 on kvdb even if the rest runs on a real etcd.
@@ -8,6 +9,7 @@ on kvdb even if the rest runs on a real etcd.
 from __future__ import annotations
 
 import base64
+import csv
 import json
 import os
 import re
@@ -23,11 +25,11 @@ from twisted.names import dns
 
 from tests.end_to_end.guide_cluster import GuideCluster, guide_cluster
 from tests.judges.checks import POLL_SECONDS, Checks, wait
-from tests.judges.coredns import resolve
-from tests.judges.programs import running
+from tests.judges.coredns import resolve, resolve_in_order
+from tests.judges.programs import installed, running
 from tests.support import ROOT
 from tests.support.console_docs import steps_of
-from tests.support.processes import free_ports
+from tests.support.processes import ask, free_ports
 
 PAGE: Final = "docs/guides/consul.md"
 NAME: Final = "web.service.consul"
@@ -36,6 +38,23 @@ SECOND: Final = "192.0.2.2"
 
 OUTAGE_SECONDS: Final = 20
 """Long enough for the cached record to expire, and for its refresh to time out."""
+
+HAPROXY: Final = """\
+defaults
+    mode http
+    timeout connect 5s
+    timeout client 5s
+    timeout server 5s
+resolvers consul
+    nameserver consul 127.0.0.1:{dns}
+frontend statistics
+    bind 127.0.0.1:{port}
+    stats uri /
+    stats show-legends
+backend web
+    server-template web 2 _web._tcp.service.consul resolvers consul init-addr none
+"""
+"""It has no checks and gets no requests, so it sends nothing to the servers."""
 
 EXPORT: Final = [
     {"key": "config/web/", "flags": 0, "value": ""},
@@ -86,6 +105,11 @@ def judge(directory: Path, checks: Checks, program: str) -> None:
         both = {FIRST, SECOND}
         checks.soon("A of two servers", lambda: query() == both)
         checks.soon("SRV of two servers", lambda: query(dns.SRV) == set(web_ports))
+        firsts = {resolve_in_order(dns_port, NAME)[0] for _ in range(60)}
+        checks.equal("each server is sometimes the first", firsts, both)
+        with _haproxy(directory, dns_port) as servers:
+            wanted = {f"{FIRST}:{web_ports[0]}", f"{SECOND}:{web_ports[1]}"}
+            checks.soon("HAProxy finds the servers", lambda: servers() == wanted)
         health.unlink()
         checks.soon("a sick server is dropped", lambda: query() == {FIRST})
         health.touch()
@@ -121,6 +145,21 @@ def _web_server(
     shell = ["sh", "-c", f"exec {command}"]
     with running(shell, home / "run.log", cwd=home, env=environment):
         yield home / "health"
+
+
+@contextmanager
+def _haproxy(directory: Path, dns_port: int) -> Iterator[Callable[[], set[str]]]:
+    """Run HAProxy, and yield a function that lists the servers that it has found."""
+    [port] = free_ports(1)
+    (directory / "haproxy.cfg").write_text(HAPROXY.format(port=port, dns=dns_port))
+
+    def servers() -> set[str]:
+        table = ask("GET", f"http://127.0.0.1:{port}/;csv").body.decode()
+        return {row["addr"] for row in csv.DictReader(table.splitlines())} - {""}
+
+    command = [installed("haproxy", "haproxy"), "-f", directory / "haproxy.cfg"]
+    with running(command, directory / "haproxy.log"):
+        yield servers
 
 
 def _answers_in_outage(query: Callable[[], object]) -> Iterator[object]:

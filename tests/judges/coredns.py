@@ -42,6 +42,12 @@ VALUES = {
 
 def resolve(port: int, name: str, kind: int = dns.A) -> set[object] | int:
     """The values of a name, or the code of the error."""
+    found = resolve_in_order(port, name, kind)
+    return found if isinstance(found, int) else set(found)
+
+
+def resolve_in_order(port: int, name: str, kind: int = dns.A) -> list[object] | int:
+    """Like `resolve`, in the order of the answer.  Most clients use the first value."""
     question, answer = dns.Message(), dns.Message()
     question.addQuery(name.encode(), kind)
     with socket.socket(type=socket.SOCK_DGRAM) as server:
@@ -50,7 +56,7 @@ def resolve(port: int, name: str, kind: int = dns.A) -> set[object] | int:
         server.send(question.toStr())
         answer.fromStr(server.recv(4096))
     records = (one.payload for one in answer.answers if one.type == kind)
-    return answer.rCode or set(map(VALUES[kind], records))
+    return answer.rCode or list(map(VALUES[kind], records))
 
 
 def judge(store: Cluster, checks: Checks, program: str) -> None:
