@@ -18,8 +18,9 @@ Rules:
   while it holds little.  So a single slow client cannot keep the others waiting.
 * Reads of different sizes take turns, and for each size the connections take turns.
 * A read that waits keeps nothing that it has read.
-* While others wait, a connection that holds responses and has read nothing for
-  `STALL_SECONDS` is closed.  One that keeps reading never is.
+* While others wait, a connection that holds responses is closed if its socket has sent
+  nothing for `STALL_SECONDS`.  That can hit a client that reads very slowly, because
+  TCP opens its window only in large steps.
 """
 
 from __future__ import annotations

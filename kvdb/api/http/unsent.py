@@ -11,6 +11,11 @@ Rules:
 * The connection that was written to last is not aborted.
 * Connections that are not full are not counted; each holds at most its transport's
   bound.
+
+This quota is apart from `kvdb.common.large_reads`, which makes reads wait for room.  It
+counts what cannot wait or be made again, such as events and the responses to writes,
+so it makes room by aborting.  In one account, a backlog of events would hold up all
+large reads, and a burst of those would cut off watches whose clients keep up.
 """
 
 from __future__ import annotations
