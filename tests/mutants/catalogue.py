@@ -708,8 +708,8 @@ MUTANTS: Final = (
     Mutant(
         "recipes: a retried addition gets a new idempotency key",
         "client/recipes/counter.py",
-        "amount, ttl = numbers[0], numbers[1] or None",
-        "token = _ON_SERVER + calls.new_idempotency_key()",
+        "ttl = seconds or None",
+        "token = calls.new_idempotency_key()",
         seed=3,
         mode="recipes",
     ),

@@ -20,7 +20,6 @@ from kvdb.client.leased.tasks import Flag, Tasks
 from kvdb.client.leases import KeptLease
 from kvdb.client.logs import logger
 from kvdb.client.network.calls import Calls
-from kvdb.client.operations.addition import AdditionSupport
 from kvdb.client.operations.compound import Compound
 from kvdb.client.recipes.recipe_client import RecipeClient
 
@@ -58,7 +57,6 @@ class Context:
     is_closed: Callable[[], bool]
     call: Caller
     calls: Calls
-    additions: AdditionSupport
     compound: Compound
     identity: Identity
 

@@ -6,7 +6,6 @@ import os
 
 import click
 
-from kvdb.client.errors import Refused
 from kvdb.client.operations import addition
 from kvdb.common.api_limits import MAX_TTL
 from kvdb.common.integers import MAX_MAGNITUDE, integer_in
@@ -71,12 +70,7 @@ def add(key: str, amount: str, ttl: int | None, idempotency_key: str | None) -> 
     async def job(session: Session) -> None:
         calls = session.client._calls
         request = addition.addition_request(calls, raw, number, ttl, idempotency_key)
-        total = await addition.add(calls, raw, request)
-        if total is None:
-            raise Refused(
-                "the addition was refused, and nothing has changed",
-                hint="If there is a proxy, let it pass POST /_/add.",
-            )
+        total = await addition.add(calls, request)
         session.result({"sum": total}, str(total))
 
     return ShortJob(job)
