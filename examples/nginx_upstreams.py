@@ -26,11 +26,13 @@ def address_of(value: str) -> str:
     # Whoever may register chooses this text, so only parsed numbers reach the file.
     # Host names are refused too: one that does not resolve would fail every reload.
     match json.loads(value):
-        case {"host": str(host), "port": int(port)} if 0 < port < 65536:
+        case {"host": str(host), "port": port} if (
+            type(port) is int and 0 < port < 65536
+        ):
             # The zone of an IPv6 address, after a "%", can be any text.
             address = ipaddress.ip_address(ipaddress.ip_address(host).packed)
             shown = f"[{address}]" if address.version == 6 else address
-            return f"{shown}:{port:d}"
+            return f"{shown}:{port}"
     raise ValueError
 
 

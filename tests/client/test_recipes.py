@@ -110,6 +110,9 @@ def test_a_worker_gives_shards_to_a_newcomer_and_takes_them_back(cluster):
             assert not any(client.txn([owned[1][one]]).succeeded for one in lost)
             assert client.txn(mine.values()).succeeded
             client.delete("/ingest/workers/b")
+            client.delete(f"/ingest/owners/{min(mine)}")
+        elif len(owned) == 8:
+            assert client.txn(mine.values()).succeeded
         return len(owned) < 8
 
     names["own_shards"]("a", shards, work)

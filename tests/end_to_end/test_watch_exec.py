@@ -191,11 +191,11 @@ def test_nginx_follows_through_faults(secured, start, tmp_path, monkeypatch):
     serves(backs[1])
 
     rendered = (tmp_path / "web.conf").stat().st_ino
-    lost = notes().count("cannot follow")
+    lost = notes().count("cannot be read")
     for node in nodes:
         if node is not leader:
             node.kill()
-    until(lambda: notes().count("cannot follow") > lost, "the outage is reported")
+    until(lambda: notes().count("cannot be read") > lost, "the outage is reported")
     serves(backs[1])
     for node in nodes:
         node.start()

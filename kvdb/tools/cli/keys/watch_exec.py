@@ -16,8 +16,9 @@ from typing import Final
 from kvdb.client.errors import ClientError, NotTrusted
 from kvdb.client.leased.tasks import Flag, Task
 from kvdb.client.recipes.context import PERMANENT_ERRORS
-from kvdb.client.recipes.mapping import Change, WatchedMapping, failure_of
+from kvdb.client.recipes.mapping import Change, WatchedMapping
 from kvdb.common.escaping import escaped
+from kvdb.tools.cli.runtime.command_client import for_side_question
 from kvdb.tools.cli.runtime.session import Session
 from kvdb.tools.cli.runtime.shell_command import run_shell
 
@@ -33,6 +34,9 @@ COMMAND_STOP_SECONDS: Final = 2.0
 CONNECTION_CHECK_SECONDS: Final = 1.0
 """Seconds between attempts at the start, and between looks at the connection."""
 
+CAUSE_CHECK_SECONDS: Final = 5.0
+"""Seconds between two requests that ask why the connection does not return."""
+
 
 async def follow(
     session: Session, prefix: bytes, command: str, limit_seconds: float
@@ -46,7 +50,7 @@ async def follow(
     keys = _Keys(session, prefix)
     mapping = session.client.watched_mapping(prefix, on_change=keys.update)
     await _start(session, mapping)
-    reporting = Task(session.reactor, _report_connection(session, mapping))
+    reporting = Task(session.reactor, _report_connection(session, mapping, prefix))
     try:
         await _keep_running(session, keys, command, limit_seconds)
     finally:
@@ -132,17 +136,23 @@ async def _start(session: Session, mapping: WatchedMapping[bytes]) -> None:
         await session.sleep(CONNECTION_CHECK_SECONDS)
 
 
-async def _report_connection(session: Session, mapping: WatchedMapping[bytes]) -> None:
-    """Report each kind of failure once until the mapping is connected again."""
-    reported: set[type] = set()
+async def _report_connection(
+    session: Session, mapping: WatchedMapping[bytes], prefix: bytes
+) -> None:
+    """Report the loss of the connection, each kind of cause, and its return."""
     while True:
-        await session.sleep(CONNECTION_CHECK_SECONDS)
-        error = failure_of(mapping)
-        if mapping.is_connected:
-            if reported:
-                session.note("following the keys again")
-            reported.clear()
-        elif type(error) not in reported:
-            reported.add(type(error))
-            why = error or "the connection is lost"
-            session.note(f"cannot follow the keys, still trying: {why}")
+        while mapping.is_connected:
+            await session.sleep(CONNECTION_CHECK_SECONDS)
+        session.note("the connection to the cluster is lost: retrying")
+        reported: set[type[ClientError]] = set()
+        while not mapping.is_connected:
+            # The mapping retries without ever failing, so ask for the cause.
+            client = for_side_question(session.client)
+            try:
+                await anext(client.pages(prefix, keys_only=True, page_keys=1))
+            except ClientError as error:
+                if type(error) not in reported and not mapping.is_connected:
+                    reported.add(type(error))
+                    session.note(f"the keys cannot be read: {error}")
+            await session.sleep(CAUSE_CHECK_SECONDS)
+        session.note("following the keys again")

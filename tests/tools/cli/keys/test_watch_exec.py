@@ -128,9 +128,10 @@ def test_an_outage_and_a_compaction_cause_no_run(f, monkeypatch):
         assert f.inputs == [{"a": "1"}]
         await f.client.put("/p/a", "2")
 
-    lost, *_, found = f.follow(story, monkeypatch)
+    lost, cause, found = f.follow(story, monkeypatch)
     assert f.inputs == [{"a": "1"}, {"a": "2"}]
-    assert lost.startswith("cannot follow the keys, still trying")
+    assert lost == "the connection to the cluster is lost: retrying"
+    assert cause.startswith("the keys cannot be read: http://member")
     assert found == "following the keys again"
 
 
