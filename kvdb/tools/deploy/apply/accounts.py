@@ -139,12 +139,8 @@ class Accounts:
                 + (f"Today's accounts have other rights for {added}. " if added else "")
                 + _CHOOSE
             )
-        if related and self._unread_hosts and self._choice is None:
-            raise DeployError(
-                f"the users and roles on {', '.join(self._unread_hosts)} cannot be"
-                " read, so the backup may give back what the cluster has withdrawn"
-                f" since. {_CHOOSE}"
-            )
+        if self._unread_hosts and self._choice is None:
+            raise DeployError(f"{self._doubt()}. {_CHOOSE}")
         chosen = current if self._choice is Choice.CURRENT else backup
         # The counters must not go back.  Otherwise earlier and later withdrawals would
         # seem older than the backups that were taken before this restore.
@@ -160,7 +156,8 @@ class Accounts:
         """Say for the plan what happens to the users and roles."""
         take = "take the users and roles of the backup"
         if self._choice is Choice.CURRENT:
-            return ["keep today's users and roles"]
+            doubt = f", but {self._doubt()}" if self._unread_hosts else ""
+            return [f"keep today's users and roles{doubt}"]
         if not self._shown:
             return [f"{take}, as no machine can show today's: repeat later withdrawals"]
         if self._given_back:
@@ -176,6 +173,12 @@ class Accounts:
         target.remote.call("receive", name="accounts", data=data)
         _run(
             target, target.build, f"--replace={workspace}/accounts", f"{workspace}/data"
+        )
+
+    def _doubt(self) -> str:
+        return (
+            f"the users and roles on {', '.join(self._unread_hosts)} cannot be read,"
+            " and the other machines may lag: repeat recent withdrawals afterwards"
         )
 
     def _withdrawn(self, backup: AccountTable, current: AccountTable) -> str:

@@ -134,7 +134,10 @@ def test_a_lagging_machine_does_not_decide_for_one_that_cannot_be_read(restore):
     with pytest.raises(DeployError, match=r"cannot be read.*--accounts current"):
         restore(BACKUP, None)
     assert restore(BACKUP, None, choice=Choice.BACKUP)[1] is None
-    assert restore(BACKUP, None, choice=Choice.CURRENT)[1].users == BACKUP.users
+    step, table = restore(BACKUP, None, choice=Choice.CURRENT)
+    assert "may lag" in step and table.users == BACKUP.users
+    with pytest.raises(DeployError, match="cannot be read"):  # beside a new cluster
+        restore(first_accounts(b"kvdb-machine-fedcba9876543210"), None)
 
 
 def test_a_backup_without_authentication_needs_a_choice(restore):
