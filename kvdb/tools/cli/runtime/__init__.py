@@ -13,5 +13,6 @@ the running of jobs with or without a reactor.  Begin with `session`.
     console, progress        exit statuses, tables and progress bars
     next_steps, whole_file   what to run next; output files
     processes, wrapping      the programs that `run` and `lock` start
+    shell_command            one run of `run --check` or `watch --exec`
     signals, script_input    signals, and the input of a command in a script
 """
