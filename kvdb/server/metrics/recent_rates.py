@@ -3,8 +3,13 @@ Rates and latencies of the last hour, for the charts of the dashboard.
 
 Each point has the differences of counters since the point before it.
 
-Rules: there are at most `MAX_POINTS` points of `len(SERIES)` numbers, about 150 KiB;
-their ages are measured by the monotonic clock, as that of the machine may jump.
+Rules:
+
+* A number is right, or is None.  A member that catches up raises its revision by writes
+  of the past, and cannot tell that from what it receives.  So a revision counts as the
+  cluster's only after a read barrier.
+* There are at most `MAX_POINTS` points of `len(SERIES)` numbers, about 150 KiB.  Their
+  ages are measured by the monotonic clock, as that of the machine may jump.
 """
 
 from __future__ import annotations
@@ -13,13 +18,13 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from attrs import define, field, frozen
+from attrs import define, field
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvdb.api.http.site import Site
-from kvdb.core.health import Condition
+from kvdb.common.tasks import detach
 from kvdb.core.node.node import Node
 from kvdb.core.telemetry.histogram import quantile
 
@@ -27,6 +32,10 @@ log = Logger(namespace="kvdb.server")
 
 POINT_SECONDS: Final = 10.0
 """The time between two points of the dashboard's charts."""
+
+MAX_DELAY_SECONDS: Final = 1.0
+"""How late a sample, or the read barrier for its revision, may be.  The rates that
+depend on a later one are unknown."""
 
 MAX_POINTS: Final = 360
 """The number of points that are kept for the dashboard's charts: one hour's worth."""
@@ -47,30 +56,25 @@ seconds.
 _READS: Final = frozenset({"key", "list"})
 """The names of the HTTP routes whose GET and HEAD requests count as reads of keys."""
 
-_LAGGING: Final = frozenset(
-    {Condition.REPLAYING, Condition.CATCHING_UP, Condition.NO_LEADER, Condition.BEHIND}
-)
-"""
-The conditions in which a member's revision may lag behind the cluster's.  It then grows
-by writes of the past, so the cluster's rate of writes is unknown.
-"""
+_READ_CALLS: Final = frozenset({"etcdserverpb.KV/Range", "etcdserverpb.KV/RangeStream"})
+"""The methods of etcd's API that count as reads of keys, over gRPC or as JSON."""
 
 
-@frozen(slots=True)
+@define(slots=True)
 class _Counters:
     """
     The values of the member's counters at one moment.
 
-    @ivar rates: the counters behind the rates in `SERIES`, in the same order.
+    @ivar rates: the counters behind the rates that follow `writes` in `SERIES`.
     @ivar commits, syncs: the bucket counts of the two histograms of durations.
-    @ivar is_lagging: whether the member was in one of the conditions of `_LAGGING`.
+    @ivar revision: the cluster's revision; None unless a read barrier has confirmed it.
     """
 
     time: float
     rates: Sequence[int]
     commits: Sequence[int]
     syncs: Sequence[int]
-    is_lagging: bool
+    revision: int | None = None
 
 
 @define(slots=True, eq=False)
@@ -89,11 +93,12 @@ class RecentRates:
 
     def start(self, site: Site) -> None:
         """Start sampling, with the request counts of the HTTP server `site`."""
-        last = [self._count(site)]
+        last = self._count(site)
 
         def add() -> None:
-            last.append(self._count(site))
-            self._add(last.pop(0), last[0])
+            nonlocal last
+            before, last = last, self._count(site)
+            self._add(before, last)
 
         self._sampler = LoopingCall(add)
         self._sampler.clock = self.clock
@@ -126,27 +131,43 @@ class RecentRates:
                 responses[status // 100 - 2] += count
             if route in _READS and method in ("GET", "HEAD"):
                 reads += count
+        if site.calls is not None:
+            for (method, _), count in site.calls.ledger.counts.items():
+                if method in _READ_CALLS:
+                    reads += count
         return _Counters(
             self.clock.seconds(),
-            (node.store.revision, reads, *responses),
+            (reads, *responses),
             tuple(node.proposals.durations.counts),
             tuple(node.writer.durations.counts),
-            not _LAGGING.isdisjoint(node.health.conditions),
         )
 
     def _add(self, before: _Counters, now: _Counters) -> None:
         seconds = now.time - before.time
-        values: list[float | None] = [
-            _rounded(gained / seconds) for gained in _increases(before.rates, now.rates)
-        ]
-        if before.is_lagging or now.is_lagging:
-            values[SERIES.index("writes")] = None
+        # A member that stood still samples late, and then early.  Neither period is
+        # typical: the requests that have waited for it all fall into the second.
+        is_regular = abs(seconds - POINT_SECONDS) <= MAX_DELAY_SECONDS
+        values: list[float | None] = [None]  # the writes wait for the read barrier
+        values.extend(
+            _rounded(increase / seconds) if is_regular else None
+            for increase in _increases(before.rates, now.rates)
+        )
         for old, new in ((before.commits, now.commits), (before.syncs, now.syncs)):
             gained = _increases(old, new)
             for part in (0.5, 0.99):
                 found = quantile(gained, part)
                 values.append(None if found is None else _rounded(found))
         self._points.append((now.time, values))
+
+        def add_writes(_: None) -> None:
+            if self.clock.seconds() - now.time > MAX_DELAY_SECONDS:
+                return
+            now.revision = self.node.store.revision
+            if is_regular and before.revision is not None:
+                values[0] = _rounded((now.revision - before.revision) / seconds)
+
+        # A barrier that fails leaves the writes unknown.
+        detach(self.node.read_barrier().addCallbacks(add_writes, lambda _: None))
 
 
 def _increases(before: Sequence[int], now: Sequence[int]) -> list[int]:
