@@ -327,20 +327,20 @@ def test_json_is_indented(node: Process, page: Any) -> None:
     assert node.get("json/k") == shown.replace("1,", "2,").encode()
 
 
-@pytest.mark.parametrize(("valid", "typo"), [("100", "1OO"), ("true", "True")])
-def test_a_typo_in_a_json_scalar_is_saved_only_on_request(
+@pytest.mark.parametrize(("valid", "typo"), [("[100]", "[1OO]"), ("{}", "{a}")])
+def test_a_typo_in_json_is_saved_only_on_request(
     node: Process, page: Any, valid: str, typo: str
 ) -> None:
-    node.put("scalar/k", valid.encode())
-    visit(page, node, "/scalar/")
-    open_key(page, "/scalar/k")
+    node.put("typo/k", valid.encode())
+    visit(page, node, "/typo/")
+    open_key(page, "/typo/k")
     page.get_by_label("Value", exact=True).fill(typo)
     page.locator("#detail-save").click()
     see(page.locator("#detail-problem"), "This is not valid JSON any more")
-    assert node.get("scalar/k") == valid.encode()
+    assert node.get("typo/k") == valid.encode()
     page.get_by_role("button", name="Save anyway").click()
-    see(notification(page), "Saved /scalar/k")
-    assert node.get("scalar/k") == typo.encode()
+    see(notification(page), "Saved /typo/k")
+    assert node.get("typo/k") == typo.encode()
 
 
 def test_leases(node: Process, page: Any) -> None:
@@ -697,6 +697,8 @@ def test_slashes_are_encoded_only_where_a_proxy_would_change_them(
     page.get_by_label("Value", exact=True).fill("one")
     with page.expect_request(lambda request: request.method == "PUT") as sent:
         page.get_by_role("button", name="Create").click()
+        if "//" in key:
+            page.get_by_role("button", name="Create anyway").click()
     assert sent.value.url == f"{node.url}/{path}"
     see(notification(page), f"Saved {key}")
     assert ask("DELETE", f"{node.url}/{path}").status == 204

@@ -8,11 +8,11 @@ import { onCredentials, Problem } from "./api.js";
 import { fromText, readable, toBinary, toText } from "./bytes.js";
 import { confirm } from "./dialogs.js";
 import { differenceOf } from "./difference.js";
-import { announce, byId, hideProblem, make, mark, say, showProblem } from "./dom.js";
+import { announce, byId, focusProblem, hideProblem, make, mark, say, showProblem } from "./dom.js";
 import { Draft } from "./draft.js";
 import { bytes, capital, count, timeLeft, when } from "./format.js";
 import { History } from "./history.js";
-import { isJSON } from "./json.js";
+import { isJSON, isStructured } from "./json.js";
 import { OpenKey } from "./open_key.js";
 import { isAddressable, readRecord, undoDeletion } from "./records.js";
 import { onRights, whyNotWrite } from "./rights.js";
@@ -24,8 +24,13 @@ const NOT_WRITTEN = "Nothing was written.";
 const STILL_HERE = "Nothing was written; your changes are still in the editor.";
 const ENDINGS = { deleted: "Another client has deleted this key.", expired: "This key has expired.", unknown: "This key no longer exists." };
 
-const holdsJSON = (octets) => isJSON(toText(octets) ?? "");
+const breaksJSON = ({ base, value }) => isStructured(toText(base.octets) ?? "") && !isJSON(toText(value) ?? "");
 const noticeOf = (problem, more) => ({ title: capital(problem.message) + ".", hint: problem.hint, ...more });
+
+/** After a write of unknown outcome, `doubted`, a change of the key may be the user's own; empty without one. */
+const doubtOf = (doubted) => (doubted ? `Your earlier ${doubted.octets === null ? "deletion" : "save"} may have been applied. ` : "");
+const changeOf = (doubted) => (doubted ? "This key has changed" : "Another client has changed this key");
+const endingOf = ({ ending, doubted }) => ENDINGS[ending === "deleted" && doubted?.octets === null ? "unknown" : ending ?? "unknown"];
 
 export class Detail {
   #open = null;
@@ -135,6 +140,7 @@ export class Detail {
     this.#refusal = this.#noticeShown = null;
     this.#owner.opened();
     this.#render();
+    byId("detail").scrollTop = 0;
     open?.read();
   }
 
@@ -200,7 +206,8 @@ export class Detail {
 
   /** The title, hint and actions of the notice above the value, and the record of `theirs`; or null. */
   #notice(open) {
-    const { state, stored, draft, write } = open;
+    const { state, stored, draft, write, doubted } = open;
+    const stillHere = doubted ? `${doubtOf(doubted)}Your changes are still in the editor.` : STILL_HERE;
     if (this.#refusal !== null && this.#refusal.revision === stored?.revision) return this.#refusal;
     switch (state) {
       case "unsure":
@@ -215,18 +222,18 @@ export class Detail {
         });
       case "changed":
         return {
-          title: `Another client has changed this key: it is at revision ${count(stored.revision)}, `
+          title: `${changeOf(doubted)}: it is at revision ${count(stored.revision)}, `
             + (draft.base.revision === null ? "and did not exist before." : `not ${count(draft.base.revision)}.`),
-          hint: STILL_HERE,
+          hint: stillHere,
           theirs: stored,
           actions: [["Load the new value", () => this.#reload()], ["Overwrite it with mine", () => this.#save({ over: stored })]],
         };
       case "gone":
         if (open.ending === null) return { title: "Key not found.", hint: "Save to create it." };
-        if (!open.isUnsaved) return { title: ENDINGS[open.ending], hint: "Its history has the earlier values." };
+        if (!open.isUnsaved) return { title: endingOf(open), hint: `${doubtOf(doubted)}Its history has the earlier values.` };
         return {
-          title: ENDINGS[open.ending],
-          hint: STILL_HERE,
+          title: endingOf(open),
+          hint: stillHere,
           actions: [[draft.base.lease === null || draft.ttl ? "Save them as a new key" : "Create it without its lease", () => this.#save({ over: stored })]],
         };
       default:
@@ -249,7 +256,14 @@ export class Detail {
   /** Show why an action had no effect, until the user or another client changes something. */
   #refuse(notice) {
     this.#refusal = { hint: NOT_WRITTEN, ...notice, revision: this.#open.stored?.revision };
+    this.#showRefusal();
+  }
+
+  #showRefusal() {
     this.#render();
+    const box = byId("detail-problem");
+    if (box.checkVisibility()) focusProblem(box);
+    else if (!box.hidden) announce(`${byId("detail-title").textContent}: ${box.firstChild.textContent}`); // in another view
   }
 
   // The user's actions.
@@ -258,7 +272,7 @@ export class Detail {
     const { draft } = this.#open;
     this.#refusal = null;
     if (id === "detail-value") draft.type(value);
-    else if (id === "detail-key") draft.name = value;
+    else if (id === "detail-key") draft.typeName(value);
     else if (id === "detail-ttl") draft.ttl = value;
     else if (draft.value !== null) draft.switchTo(value);
     else this.#refuse({ title: "This is not valid Base64.", hint: "" });
@@ -267,9 +281,12 @@ export class Detail {
 
   async #mayDiscard() {
     if (!this.#open?.isUnsaved) return true;
+    const { key, draft, write, doubted } = this.#open;
+    const sent = write ?? doubted;
+    const unsaved = `Your ${sent?.octets ? "later " : ""}changes${key === null ? "" : ` to ${readable(key)}`} are not saved.`;
     return Boolean(await confirm({
       title: "Discard your changes?",
-      words: [`Your changes${this.key === null ? "" : ` to ${readable(this.key)}`} are not saved.`],
+      words: [doubtOf(sent) + (sent?.octets && draft.equals(sent.octets) ? "If it was not, your changes are not saved." : unsaved)],
       yes: "Discard",
       danger: true,
       act: () => true,
@@ -312,11 +329,14 @@ export class Detail {
       return;
     }
     open.draft = Object.assign(new Draft(stored, { value: octets }), { ttl: open.draft.ttl });
-    this.#save();
+    this.#save({ isMeant: true });
   }
 
-  /** Save the draft; `over` is the record that the user has chosen to replace, if not the draft's base. */
-  #save({ over = null, skipsJSON = false } = {}) {
+  /**
+   * Save the draft.  `over` is the record that the user has chosen to replace, if not the draft's base.
+   * `isMeant` is whether the user has confirmed the name and the value, even if they look like slips.
+   */
+  #save({ over = null, isMeant = false } = {}) {
     const open = this.#open;
     const { state, stored, draft } = open;
     if (state === "saving" || draft === null) return;
@@ -329,12 +349,14 @@ export class Detail {
     else if (!/^(0*[1-9]\d*)?$/.test(ttl)) this.#refuse({ title: "The time to live must be a whole number of seconds, at least 1." });
     else if (over === null && revision === null && draft.base.lease !== null && !ttl) {
       this.#refuse({
-        title: ENDINGS[open.ending ?? "unknown"],
+        title: endingOf(open),
         hint: `${NOT_WRITTEN} The key had a lease: fill in a time to live, or create a key that never expires.`,
         actions: [["Create it without its lease", () => this.#save({ over: stored })]],
       });
-    } else if (!skipsJSON && holdsJSON(draft.base.octets) && !holdsJSON(draft.value)) {
-      this.#refuse({ title: "This is not valid JSON any more.", actions: [["Save anyway", () => this.#save({ over, skipsJSON: true })]] });
+    } else if (!isMeant && state === "new" && draft.nameDoubt !== null) {
+      this.#refuse({ title: draft.nameDoubt, actions: [["Create anyway", () => this.#save({ isMeant: true })]] });
+    } else if (!isMeant && breaksJSON(draft)) {
+      this.#refuse({ title: "This is not valid JSON any more.", actions: [["Save anyway", () => this.#save({ over, isMeant: true })]] });
     } else this.#write({ key, octets: draft.value, revision, query: revision !== null ? "?keep_lease=true" : ttl ? `?ttl=${ttl}` : "" });
   }
 
@@ -374,7 +396,8 @@ export class Detail {
       if (!(error instanceof Problem)) throw error;
       if (open !== this.#open) announce(`${name} was ${error.unknown ? "possibly not" : "not"} ${deletes ? "deleted" : "saved"}: ${error.message}.`);
       else if (error.status === 412) await this.#explainConflict(open, request);
-      else if (!error.unknown) {
+      else if (error.unknown) this.#showRefusal();
+      else {
         this.#refuse(noticeOf(error));
         open.check();
       }
@@ -383,11 +406,13 @@ export class Detail {
   }
 
   async #explainConflict(open, { key, octets }) {
-    const isNew = open.key === null;
+    const [isNew, { doubted }] = [open.key === null, open];
+    const hint = doubtOf(doubted) + (octets === null ? "It was not deleted." : doubted ? "This attempt has written nothing." : NOT_WRITTEN);
     // A user who may write a key need not have the right to read it.
     const theirs = await (isNew ? readRecord(key).catch(() => null) : open.read());
     if (open !== this.#open || open.write !== null) return;
-    if (isNew) this.#refuse({ title: "This key already exists.", theirs, actions: [["Open it", () => this.#owner.go(key)]] });
-    else if (open.state === "loaded") this.#refuse({ title: "Another client has changed this key.", hint: octets === null ? "It was not deleted." : NOT_WRITTEN });
+    if (isNew) this.#refuse({ title: "This key already exists.", hint, theirs, actions: [["Open it", () => this.#owner.go(key)]] });
+    else if (open.state === "loaded") this.#refuse({ title: `${changeOf(doubted)}.`, hint });
+    else this.#showRefusal();
   }
 }

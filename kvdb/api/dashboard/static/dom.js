@@ -27,6 +27,11 @@ export function say(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
+/** Make `child` the content of `box` if it differs.  An equal one would only take the focus from a link. */
+export function put(box, child) {
+  if (!child.isEqualNode(box.firstChild)) box.replaceChildren(child);
+}
+
 export function mark(element, name, value) {
   if (value === null || value === undefined || value === false) {
     if (element.hasAttribute(name)) element.removeAttribute(name);
@@ -57,6 +62,13 @@ export function showProblem(box, title, hint = "", actions = [], more = []) {
   }
   box.replaceChildren(...parts);
   box.hidden = false;
+}
+
+/** Bring the reason for a refusal into view, and give it the focus: the refused button may be far from it. */
+export function focusProblem(box) {
+  box.tabIndex = -1;
+  box.focus({ preventScroll: true });
+  box.scrollIntoView({ block: "nearest" });
 }
 
 export function hideProblem(box) {

@@ -42,6 +42,12 @@ export class Draft {
     return this.mode !== "base64" && this.lineEnds.length > 1;
   }
 
+  /** Why the name of a new key may be a slip; null if it looks intended. */
+  get nameDoubt() {
+    if (this.name === this.#proposedName) return "The name is only the proposed prefix.";
+    return this.name.includes("//") ? "The name has two slashes in a row." : null;
+  }
+
   equals(octets) {
     return this.value !== null && isSame(this.value, octets);
   }
@@ -64,6 +70,12 @@ export class Draft {
     this.#frame = { bom, end: this.mode === "json" && text.endsWith("\n") ? "\n" : "" };
     this.text = this.mode === "base64" ? toBase64(this.value) : this.mode === "json" ? indented(text) : this.mode === "text" ? text : "";
     this.#untouched = { text: this.text, value: this.value };
+  }
+
+  /** The field for the name now has `name`.  A slash that is typed after the proposal "/" replaces it. */
+  typeName(name) {
+    const isDoubled = this.#proposedName === "/" && this.name === "/" && name.startsWith("//");
+    this.name = isDoubled ? name.slice(1) : name;
   }
 
   /** The text box now has `text`. */

@@ -4,13 +4,16 @@ const MAX_CHARS = 256 << 10; // longer texts are shown as they are
 const MAX_DEPTH = 64; // so are deeper ones, whose indentation would outgrow them
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 
+/** Whether the text is an object or an array.  A number or a word may be JSON by mere chance. */
+export const isStructured = (text) => /^\s*[[{]/.test(text) && isJSON(text);
+
 /**
  * An object or array on indented lines; null if the text is neither.
  *
  * Only white space between the tokens changes: numbers keep all their digits.
  */
 export function indented(text) {
-  if (text.length > MAX_CHARS || !/^\s*[[{]/.test(text) || !isJSON(text)) return null;
+  if (text.length > MAX_CHARS || !isStructured(text)) return null;
   let made = "";
   let depth = 0;
   let before = "";

@@ -26,6 +26,7 @@ const MAX_CHAIN = 3; // prefixes that are opened together, as each is the only o
 const MAX_ORDERED = 1000; // entries on a page that is ordered by creation, since the member lists only by name
 const MAX_WITH_VALUES = 4; // responses for one page that have values; further ones have keys only
 
+const OLDEST_FIRST = "The oldest key is first. A lock's oldest key holds it, and the others wait in this order.";
 const STILL_COUNTING = "The member is still counting the keys. After its start, that can take minutes in a large store.";
 
 const isPage = (told) => Number.isInteger(told.revision) && Array.isArray(told.keys) && Array.isArray(told.prefixes);
@@ -72,12 +73,14 @@ export class Keys {
   #isInRevision = false; // only some changes of the next revision are shown
   #watching = null;
   #isLive = false; // whether the watch delivers changes
+  #watchState = ["wait", "Not live"]; // the arguments of the last `#showLive`
+  #outage = null; // what the header says while the member does not respond
   #timer = 0;
   #retrying = 0; // the timer that loads a page again
   #said = -Infinity; // when a change was last shown
   #flash = new Set();
   #counting = new Set(); // the requests for which the member is still counting
-  #search = new Search(address);
+  search = new Search(address);
   #wanted = null; // the text to search for once all keys are open
   #sizes = new Sizes({
     levels: () => (this.#inside && !document.hidden ? this.#tree.levels : []),
@@ -175,13 +178,13 @@ export class Keys {
       this.#begin(asked.key ?? null);
     } else if (isReordered) this.#reorder();
     this.detail.open(asked.key ?? null);
-    this.#search.open(prefix);
+    this.search.open(prefix);
   }
 
   leave() {
     if (!this.#inside) return;
     this.#inside = false;
-    this.#search.cancel();
+    this.search.cancel();
     this.#unwatch();
     for (const level of this.#tree.levels) level.loading?.abort();
   }
@@ -191,6 +194,12 @@ export class Keys {
     if (!this.#inside || this.#isMenu || !this.#tree.root.loaded) return;
     this.#heard = 0; // it may have been restored from a backup
     if (!document.hidden) this.#watch();
+  }
+
+  /** Show `text` instead of the state of the watch, which stays open and silent if its member hangs; null ends that. */
+  showOutage(text) {
+    this.#outage = text;
+    this.#renderLive();
   }
 
   #go(prefix, key) {
@@ -219,7 +228,7 @@ export class Keys {
       location.replace(address(grants[0].low, key)); // which comes here again
       return;
     }
-    if (this.#wanted !== null) this.#search.start(this.#wanted);
+    if (this.#wanted !== null) this.search.start(this.#wanted);
     this.#wanted = null;
     if (this.#isMenu) this.#showMenu(grants);
     else await this.#load(tree.root, null, [], MAX_CHAIN);
@@ -445,6 +454,12 @@ export class Keys {
 
   #showLive(state, text, why = "") {
     this.#isLive = state === "good";
+    this.#watchState = [state, text, why];
+    this.#renderLive();
+  }
+
+  #renderLive() {
+    const [state, text, why] = this.#outage === null ? this.#watchState : ["bad", this.#outage];
     mark(byId("live"), "data-state", state);
     mark(byId("live"), "title", why || null);
     say(byId("live-text"), text);
@@ -625,7 +640,8 @@ export class Keys {
     const isMissing = root.loaded ? !top.size && top.start === null : !byId("list-problem").hidden;
     byId("search-all").hidden = !isMissing || this.#prefix === "";
     const isCut = this.#byCreation && this.#tree.levels.some((level) => level.start !== null || level.next !== null);
-    say(byId("order-note"), isCut ? `A folder has more than ${count(MAX_ORDERED)} entries, so each of its pages is ordered by itself: the oldest key may be on another.` : "");
+    say(byId("order-note"), !this.#byCreation ? "" : OLDEST_FIRST
+      + (isCut ? ` A folder has more than ${count(MAX_ORDERED)} entries, so each of its pages is ordered by itself: the oldest key may be on another.` : ""));
     byId("pages").hidden = top.start === null && top.next === null;
     byId("page-first").disabled = top.start === null;
     byId("page-back").disabled = !top.back.length;

@@ -26,6 +26,7 @@ export class OpenKey {
   draft = null; // null while there is nothing to edit
   failure = null; // the Problem of the last read
   write = null; // the write that is in flight, or whose outcome is unknown: then it has a `problem`
+  doubted = null; // the last write of unknown outcome, even after another attempt, until the draft begins anew
   ending = null; // once the key has vanished while open: "deleted", "expired" or "unknown"
   generation = 0; // grows whenever the key's history may have changed
   #isBehind = false; // whether the store may have something newer than `stored`
@@ -70,6 +71,7 @@ export class OpenKey {
 
   /** Drop the draft, and a write of unknown outcome, in favour of what the store has. */
   discard() {
+    if (this.state === "changed") this.doubted = null;
     if (this.state === "unsure") this.write = null;
     this.draft = this.stored && new Draft(this.stored, { mode: this.draft?.mode });
     this.read();
@@ -149,7 +151,10 @@ export class OpenKey {
     if (isNews || this.failure !== null) this.generation += 1;
     if (isNews) this.ending = record.revision === null && (stored ?? draft?.base)?.revision ? "unknown" : null;
     const isInStore = record.revision !== null && draft?.equals(record.octets) && draft.ttl === "";
-    if (isNews && (!this.isUnsaved || isInStore)) this.draft = new Draft(record, { mode: stored?.revision ? draft.mode : null });
+    if (isNews && (!this.isUnsaved || isInStore)) {
+      this.draft = new Draft(record, { mode: stored?.revision ? draft.mode : null });
+      if (record.revision !== null) this.doubted = null;
+    }
     [this.stored, this.failure] = [record, null];
   }
 
@@ -171,7 +176,7 @@ export class OpenKey {
       if (octets !== null) this.#saved(key, record, revision);
       return record;
     } catch (error) {
-      if (error.unknown) write.problem = error;
+      if (error.unknown) [write.problem, this.doubted] = [error, write];
       else this.write = null;
       this.#isBehind = true;
       throw error;
@@ -183,7 +188,7 @@ export class OpenKey {
     const { lease, secondsLeft } = replaced === null ? record : this.stored ?? record;
     this.key = key;
     this.stored = { ...record, lease, secondsLeft };
-    this.failure = this.ending = null;
+    this.failure = this.ending = this.doubted = null;
     this.generation += 1;
     this.#isBehind = this.#newestEvent > record.revision;
     if (this.draft.equals(record.octets)) this.draft = new Draft(this.stored, { mode: this.draft.mode });
