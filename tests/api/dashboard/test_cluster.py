@@ -10,6 +10,7 @@ from typing import Any
 from tests.api.dashboard.browser import PATIENCE_MS, open_page, stop_clock
 from tests.api.dashboard.elements import event, expect, notification, see
 from tests.api.dashboard.partition import parted_cluster
+from tests.api.dashboard.polls import await_rates
 from tests.api.dashboard.reports import BACKUP, FAILING_BACKUP, MARKUP, report_backup
 from tests.support.processes import Answer, LocalCluster, ask, local_cluster, until
 from tests.support.steady import LONG_REQUESTS, steady_cluster
@@ -84,11 +85,7 @@ def test_a_replay_is_not_traffic(tmp_path: Path, page: Any) -> None:
         node.kill()
         node.start()
         node.wait_ready()
-        recorded = until(
-            lambda: node.ask("GET", "/_/rates").json()["writes"],
-            "the member has recorded a rate",
-            poll_seconds=0.2,
-        )
+        recorded = await_rates(node)["writes"]
         stop_clock(page)  # the next poll would replace the latest value
         page.goto(node.url + "/_/ui/")
         chart = page.locator("#chart-keys")
@@ -99,7 +96,6 @@ def test_a_replay_is_not_traffic(tmp_path: Path, page: Any) -> None:
 
 
 def test_a_plain_backup(calm: LocalCluster, page: Any) -> None:
-    """Without credentials, the browser downloads it by itself."""
     page.goto(calm.nodes[1].url + "/_/ui/")
     with page.expect_download() as download:
         page.get_by_role("button", name="Download a backup").click()
@@ -112,6 +108,50 @@ def test_a_refused_backup_says_why(calm: LocalCluster, page: Any) -> None:
     page.goto(calm.nodes[1].url + "/_/ui/")
     page.get_by_role("button", name="Download a backup").click()
     see(notification(page), "not downloaded: too many backups are open.")
+
+
+SLOW_BACKUP = """
+{
+  const fetch = window.fetch;
+  window.fetch = async (url, options) => {
+    const answer = await fetch(url, options);
+    if (!String(url).endsWith("/_/snapshot")) return answer;
+    return new Response(new ReadableStream({
+      start(body) {
+        window.__backup = body;
+        options.signal.onabort = () => body.error(options.signal.reason);
+      },
+    }), answer);
+  };
+}
+"""
+"""Lets a test send the body of a backup, through `window.__backup`."""
+
+
+def test_a_backup_that_is_cut_or_hangs_says_so(calm: LocalCluster, page: Any) -> None:
+    stop_clock(page)
+    page.add_init_script(SLOW_BACKUP)
+    page.goto(calm.nodes[1].url + "/_/ui/")
+    button = page.get_by_role("button", name="Download a backup")
+    button.click()
+    see(notification(page), "is being downloaded")
+    page.evaluate("window.__backup.error(new TypeError('network error'))")
+    see(notification(page), "not downloaded: the backup was interrupted.")
+
+    button.click()
+    see(notification(page), "is being downloaded")
+    for _ in range(3):  # a slow download goes on
+        page.clock.fast_forward(10_000)
+        page.evaluate("window.__backup.enqueue(new Uint8Array(1))")
+    expect(button).to_be_disabled()
+    page.clock.fast_forward(15_000)
+    see(notification(page), "not downloaded: the backup was interrupted.")
+
+    page.route("**/_/snapshot", lambda _: None)
+    button.click()
+    page.clock.fast_forward(15_000)
+    see(notification(page), "not downloaded: this member did not respond in time.")
+    expect(button).to_be_enabled()
 
 
 def test_a_download_beside_an_encrypted_backup(calm: LocalCluster, page: Any) -> None:

@@ -70,7 +70,7 @@ class UnfinishedCount extends Problem {
   }
 }
 
-export const url = (path) => new URL(path, ROOT);
+const url = (path) => new URL(path, ROOT);
 
 let credentials = remembered();
 
@@ -88,6 +88,10 @@ function headersOf(more, shown) {
   return headers;
 }
 
+/** The message and the hint for a request whose credentials, `shown`, are missing or rejected. */
+const signInWords = (shown) => (!shown ? ["you are not signed in", "Use the button \"Sign in\" at the top of the page."]
+  : [shown.startsWith("Basic ") ? "the user or the password is wrong" : "the token is not valid", ""]);
+
 /** `shown` are the credentials of the request; `quiet` suppresses the sign-in dialog. */
 async function problemOf(answer, shown, quiet = false) {
   let [text, told] = ["", null];
@@ -104,9 +108,12 @@ async function problemOf(answer, shown, quiet = false) {
   const detail = typeof told?.detail === "string" ? told.detail
     : `the server responded with ${answer.status} ${answer.statusText}`.trim();
   const seconds = Number(answer.headers.get("retry-after") ?? 0);
-  const problem = new Problem(answer.status, detail, {
+  const hint = typeof told?.hint === "string" ? told.hint : "";
+  // The member words this refusal for a program, with roles and headers.
+  const [words, advice] = own && answer.status === 401 ? signInWords(shown) : [detail, hint];
+  const problem = new Problem(answer.status, words, {
     reason,
-    hint: typeof told?.hint === "string" ? told.hint : "",
+    hint: advice,
     etag: answer.headers.get("etag"),
     own,
     waitMs: seconds > 0 ? Math.min(1000 * seconds, MAX_WAIT_MS) : 0,

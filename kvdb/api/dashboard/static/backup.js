@@ -1,6 +1,9 @@
 // Downloads a backup of the member that serves the page.
+//
+// The page fetches it, because a download of the browser's own cannot have the credentials, and does
+// not tell the page of a refusal or an interruption.
 
-import { ask, hasCredentials, Problem, url } from "./api.js";
+import { ask, Problem, REQUEST_TIMEOUT_MS } from "./api.js";
 import { isBackupEncrypted } from "./continuous_backup.js";
 import { announce, byId, make, offer, say } from "./dom.js";
 import { onRights, whyNot } from "./rights.js";
@@ -10,14 +13,40 @@ const PATH = "_/snapshot";
 const TYPE = "application/vnd.kvdb.snapshot";
 const TIMEOUT_MS = 3600000;
 
-const isBackup = (answer) => answer.headers.get("content-type") === TYPE;
-
-/** Have the browser save what is at an address. */
-function save(address, name = "") {
+/** Have the browser save `blob` as a file. */
+function save(blob, name = "") {
+  const address = URL.createObjectURL(blob);
   const link = make("a", { href: address, download: name });
   document.body.append(link);
   link.click();
   link.remove();
+  setTimeout(() => URL.revokeObjectURL(address), TIMEOUT_MS);
+}
+
+/** The backup and its name.  `begun` is called when it begins to arrive.  It fails once nothing arrives for REQUEST_TIMEOUT_MS. */
+async function receive(begun) {
+  const stalled = new AbortController();
+  let timer = 0;
+  const wait = () => {
+    clearTimeout(timer);
+    timer = setTimeout(() => stalled.abort(new Problem(0, "this member did not respond in time")), REQUEST_TIMEOUT_MS);
+  };
+  wait();
+  try {
+    const { headers, body } = await ask(readPath(PATH), { signal: stalled.signal, timeout: TIMEOUT_MS, expect: 200 });
+    if (headers.get("content-type") !== TYPE) throw new Problem(0, "the response is not a backup");
+    begun();
+    const watched = body.pipeThrough(new TransformStream({
+      transform(piece, next) {
+        wait();
+        next.enqueue(piece);
+      },
+    }));
+    const blob = await new Response(watched, { headers }).blob().catch(() => Promise.reject(new Problem(0, "the backup was interrupted")));
+    return [blob, /filename="([^"]+)"/.exec(headers.get("content-disposition"))?.[1]];
+  } finally {
+    clearTimeout(timer);
+  }
 }
 
 async function download() {
@@ -25,26 +54,7 @@ async function download() {
     ? "This member's own data is being downloaded. The backup may lack the latest writes."
     : "The backup is being downloaded.";
   const notice = isBackupEncrypted() ? `${what} Unlike the continuous backup, it is not encrypted.` : what;
-  // A download of the browser's own needs no memory.  But it cannot have the credentials, and does not
-  // tell the page of a refusal, whose reason only the response to GET has.
-  if (!hasCredentials() && await ask(readPath(PATH), { method: "HEAD" }).then(isBackup, () => false)) {
-    announce(notice);
-    save(url(readPath(PATH)));
-    return;
-  }
-  const answer = await ask(readPath(PATH), { timeout: TIMEOUT_MS, expect: 200 });
-  if (!isBackup(answer)) throw new Problem(0, "the response is not a backup");
-  announce(notice);
-  let whole;
-  try {
-    whole = await answer.blob();
-  } catch {
-    throw new Problem(0, "the backup was interrupted");
-  }
-  const [, name] = /filename="([^"]+)"/.exec(answer.headers.get("content-disposition")) ?? [];
-  const address = URL.createObjectURL(whole);
-  save(address, name);
-  setTimeout(() => URL.revokeObjectURL(address), TIMEOUT_MS);
+  save(...await receive(() => announce(notice)));
 }
 
 export function prepareBackup() {
