@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
+from tests.api.dashboard.browser import PHONE
 from tests.api.dashboard.elements import answer, expect, notification, open_key, see
-from tests.api.dashboard.users import ROLES, sign_in, submit_login
-from tests.support.processes import Process, ask, local_cluster
+from tests.api.dashboard.users import LONG_NAME, ROLES, sign_in, submit_login
+from tests.support.processes import Process, ask, local_cluster, until
 from tests.support.steady import LONG_REQUESTS
 
 ROOT = {"Authorization": "Bearer root.root"}
@@ -159,6 +160,41 @@ def test_rejected_credentials_are_not_sent_again(node: Process, page: Any) -> No
 def test_top_of_a_user_without_admin(node: Process, page: Any) -> None:
     sign_in(page, node, "ann", "#/top")
     see(page.locator("#top-note"), "You see only the prefixes that you may read")
+
+
+def test_top_begins_at_the_depth_of_the_grant(node: Process, page: Any) -> None:
+    sign_in(page, node, LONG_NAME, "#/top")
+
+    def is_listed() -> bool:
+        assert node.ask("PUT", "/team/blue/k", b"v", ROOT).status == 204
+        return bool(page.get_by_role("link", name="/team/blue/", exact=True).count())
+
+    until(is_listed, "the user's prefix is listed", poll_seconds=0.1)
+    page.get_by_label("Prefix depth").select_option("1")
+    see(page.locator("#top-prefixes-empty"), "a prefix of this depth that you may read")
+
+
+def test_refused_credentials_are_explained_to_a_person(
+    node: Process, page: Any
+) -> None:
+    page.goto(node.url + "/_/ui/#/top")
+    submit_login(page, "ann", "wrong")
+    alert = page.locator("#login-problem")
+    expect(alert).to_have_text("The user or the password is wrong.")
+    page.keyboard.press("Escape")
+    see(page.locator("#top-problem"), 'You are not signed in. Use the button "Sign in"')
+
+
+def test_a_long_name_fits_the_window(node: Process, page: Any) -> None:
+    sign_in(page, node, LONG_NAME, "#/keys?prefix=%2Fteam%2Fblue%2F&key=%2Fsecret%2Fd")
+    see(page.locator("#detail-why"), LONG_NAME)
+    for view in ("Keys", "Cluster"):
+        if view == "Cluster":
+            page.get_by_role("link", name=view).click()
+            expect(page.locator("#members-why")).to_be_visible()
+        for width in (320, 721, 900):
+            page.set_viewport_size({**PHONE, "width": width})
+            expect(page.locator("html")).to_have_js_property("scrollWidth", width)
 
 
 def test_a_backup_is_downloaded(node: Process, page: Any) -> None:

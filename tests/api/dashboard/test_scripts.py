@@ -126,10 +126,11 @@ def test_time_span_of_charts(call: Any) -> None:
 
 def test_chart_memory_is_bounded(call: Any) -> None:
     """Even if the clock is set back."""
-    held = """(() => { const c = new m.Charts(); let most = [0, 0, 0];
+    held = """(() => { const c = new m.Charts(() => null); let most = [0, 0, 0];
         const note = () => { most = most.map((n, i) => Math.max(n, c.held[i])); };
         for (let at = 1; at < 2000; at += 1) { c.add(2 * at, at, null); note(); }
         for (let at = 1; at < 2000; at += 1) { c.add(20 * at, at, null); note(); }
+        for (let at = 1; at < 500; at += 1) { c.addGap(40000 + at); note(); }
         for (let at = 1; at < 500; at += 1) { c.add(2 * at, at, null); note(); }
         for (let at = 900; at > 1; at -= 1) { c.add(at, at, null); note(); }
         return [...most, ...c.held]; })()"""
@@ -137,7 +138,7 @@ def test_chart_memory_is_bounded(call: Any) -> None:
     assert samples <= 7
     assert points == 200
     assert in_an_hour == 400
-    assert at_last == [1, 0, 0], "what is drawn is of one time"
+    assert at_last[:2] == [1, 1], "what is drawn is of one time"
     shown = """(() => { for (let at = 0; at < 1000; at += 1) m.tell("good", `${at}`);
         return document.getElementById("events").children.length; })()"""
     assert call("events", shown) == 200
@@ -459,6 +460,17 @@ def test_a_lagging_revision_is_not_the_clusters(call: Any) -> None:
     told = [{"revision": 7, "conditions": [one.value]} for one in Condition]
     revisions = call("cluster_view", "a.map(m.clusterRevision)", told)
     assert revisions == [None if one.value in lagging else 7 for one in Condition]
+
+
+def test_reports_give_a_lagging_revision_away(call: Any) -> None:
+    """Of a member that was frozen or cut off too briefly for a condition."""
+    leaders = [
+        member(1, **REPORT, revision=7),
+        member(1, **REPORT, revision=1500),
+        member(1, **UNKNOWN),
+    ]
+    told = [status(one, member(2), id=2, revision=7) for one in leaders]
+    assert call("cluster_view", "a.map(m.clusterRevision)", told) == [7, None, None]
 
 
 def test_names_keep_their_case_in_messages(call: Any) -> None:

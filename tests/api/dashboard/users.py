@@ -1,10 +1,12 @@
-"""An access file with a root, a reader and a writer, who sign in to the dashboard."""
+"""An access file with a root, a reader and writers, who sign in to the dashboard."""
 
 from typing import Any
 
 from tests.api.dashboard.elements import expect
 from tests.support.access_files import cheap
 from tests.support.processes import Process
+
+LONG_NAME = "deployment_of_the_blue_team_" + "w" * 32
 
 ROLES = f"""
 [roles.root]
@@ -16,6 +18,12 @@ read = ["/app/", "/shared/"]
 [roles.writer]
 read = ["/app/"]
 write = ["/app/"]
+[roles.blue]
+read = ["/team/blue/"]
+write = ["/team/blue/"]
+[users.{LONG_NAME}]
+secret = "{cheap(LONG_NAME.encode())}"
+roles = ["blue"]
 [users.root]
 secret = "{cheap(b"root")}"
 roles = ["root"]

@@ -5,8 +5,8 @@ import { prepareBackup } from "./backup.js";
 import { Charts } from "./charts.js";
 import { clusterRevision, picture, verdict } from "./cluster_view.js";
 import { showContinuousBackup } from "./continuous_backup.js";
-import { prepareDialogs, prepareMenu } from "./dialogs.js";
-import { byId, make, mark, say } from "./dom.js";
+import { cancelQuestion, prepareDialogs, prepareMenu } from "./dialogs.js";
+import { byId, make, mark, put, say } from "./dom.js";
 import { alarmChanges, changes, tell } from "./events.js";
 import { bytes, capital, clock, count, duration } from "./format.js";
 import { address, Keys } from "./keys.js";
@@ -19,6 +19,7 @@ import { Ring } from "./topology.js";
 
 const POLL_MS = 1000;
 const HIDDEN_POLL_MS = 10000; // while the page is hidden
+const LATE_POLL_MS = 1000; // a slower poll gives no rates, as the time of its counters is unknown
 const METRICS_EVERY = 2; // polls
 const METRICS_AGAIN_MS = 30000; // retry interval after a 4xx response
 
@@ -30,7 +31,7 @@ prepareBackup();
 
 const ring = new Ring(byId("ring"));
 const members = new Members(() => poll.now());
-const charts = new Charts();
+const charts = new Charts(() => poll.askMetrics((options) => askJSON("_/rates", isRates, options)));
 const keys = new Keys();
 const top = new Top(address);
 
@@ -44,12 +45,14 @@ let failing = null; // the last problem
 const isStatus = (told) => isId(told.id) && Array.isArray(told.members)
   && told.members.every((member) => isId(member?.id));
 
+const isRates = (told) => Array.isArray(told.age);
+
 const poll = {
   timer: 0,
   running: false,
   round: 0,
   metricsAfter: 0,
-  hasGap: false, // whether a poll has failed since the last point of the charts
+  wasLate: false, // whether a poll has failed or was slow since the last sample of the charts
   noMetrics: "", // why there are no metrics
 
   async now() {
@@ -59,14 +62,17 @@ const poll = {
     let wait = 0;
     try {
       const wantsMetrics = this.round++ % METRICS_EVERY === 0;
-      const metrics = wantsMetrics ? this.metrics() : null;
+      const began = performance.now();
+      const metrics = wantsMetrics ? this.askMetrics((options) => askText("metrics", options).then(parse)) : null;
       const status = await askJSON("_/status", isStatus, { timeout: POLL_TIMEOUT_MS });
       show(status);
-      if (wantsMetrics) showMetrics(status, await metrics);
+      const reading = await metrics;
+      this.wasLate ||= performance.now() - began > LATE_POLL_MS;
+      if (wantsMetrics) showMetrics(status, reading);
     } catch (error) {
       if (!(error instanceof Problem)) throw error;
       wait = error.waitMs;
-      this.hasGap ||= !error.refused;
+      this.wasLate ||= !error.refused;
       showFailure(error);
     } finally {
       this.running = false;
@@ -74,10 +80,11 @@ const poll = {
     }
   },
 
-  async metrics() {
+  /** The result of `request`, which needs the right to read metrics; null if there is none. */
+  async askMetrics(request) {
     if (performance.now() < this.metricsAfter) return null;
     try {
-      return parse(await askText("metrics", { timeout: POLL_TIMEOUT_MS, quiet: true }));
+      return await request({ timeout: POLL_TIMEOUT_MS, quiet: true });
     } catch (error) {
       if (!(error instanceof Problem)) throw error;
       this.noMetrics = error.refused ? "no permission to read this member's metrics" : "this member's metrics are not available";
@@ -86,15 +93,6 @@ const poll = {
     }
   },
 };
-
-/** The member keeps an hour of the rates, so that the charts begin before the page. */
-async function beginCharts() {
-  try {
-    charts.begin(Date.now() / 1000, await askJSON("_/rates", (told) => Array.isArray(told.age), { quiet: true }));
-  } catch (error) {
-    if (!(error instanceof Problem)) throw error; // not reachable, or no right to it
-  }
-}
 
 // The cluster.
 
@@ -114,6 +112,7 @@ function show(status) {
   shown = { status, seen };
   const up = seen.members.filter((member) => member.state === "up" && member.page);
   if (up.length || seen.members.length === 1) living = up; // a member that stops loses its links first
+  showOthers(byId("top-others"), "Clients may be using another member: see Top on", "#/top");
   const [state, headline, subline] = verdict(status, seen);
   showHealth(state, headline, subline);
   followMajority(seen);
@@ -123,7 +122,9 @@ function show(status) {
   facts.show(status, seen);
   ring.show(seen, status.commit_index);
   members.show(seen);
-  mark(byId("view-cluster"), "data-old", null);
+  mark(byId("main"), "data-old", null);
+  keys.showOutage(null);
+  keys.search.follow(status.revision);
   document.title = (state === "good" ? "" : "● ") + `kvdb ${status.id}: ${headline}`;
   say(byId("foot-text"), `kvdb ${status.version} · cluster ${status.cluster_id} · served by member ${status.id}`);
 }
@@ -137,9 +138,10 @@ function showFailure(problem) {
   if (failing === null || failing.refused) {
     failingSince = new Date();
     if (!problem.refused) tell(isOut ? "warn" : "bad", text);
-    if (!problem.refused) showOthers();
+    if (!problem.refused) showOthers(byId("others"), "Open the dashboard of");
     if (!problem.refused) keys.detail.refresh(); // the watch of a member that hangs stays open, and silent
   }
+  if (failing === null) charts.addGap(Date.now() / 1000);
   failing = problem;
   if (problem.refused) {
     showHealth("wait", "Sign in to see the cluster", hasCredentials() ? capital(problem.message) + "." : "");
@@ -157,15 +159,16 @@ function showFailure(problem) {
     showPulse(asksToWait ? "wait" : "bad", problem.status === 0 ? "No response" : asksToWait ? "Waiting" : "Error");
     document.title = `● kvdb: ${problem.status === 0 ? "no response" : problem.message}`;
   }
-  mark(byId("view-cluster"), "data-old", shown ? "yes" : null);
+  mark(byId("main"), "data-old", shown ? "yes" : null);
+  keys.showOutage(problem.refused ? null : byId("pulse-text").textContent);
 }
 
-/** Link to the dashboards that may still respond. */
-function showOthers() {
+/** Fill `box` with links to a view in the dashboards that may respond. */
+function showOthers(box, words, view = "") {
   const links = living.map((member) =>
-    make("a", { href: new URL("/_/ui/", member.page).href, rel: "noreferrer" }, `member ${member.id}`));
-  byId("others").replaceChildren("Open the dashboard of ", ...links.flatMap((link, at) => (at ? [" or ", link] : [link])), ".");
-  byId("others").hidden = !links.length;
+    make("a", { href: new URL("/_/ui/" + view, member.page).href, rel: "noreferrer" }, `member ${member.id}`));
+  put(box, make("span", {}, `${words} `, ...links.flatMap((link, at) => (at ? [" or ", link] : [link])), "."));
+  box.hidden = !links.length;
 }
 
 function showHealth(state, headline, subline) {
@@ -238,9 +241,8 @@ const facts = {
 };
 
 function showMetrics(status, reading) {
-  // A member that has just been unreachable may not know yet that it lags.
-  charts.add(Date.now() / 1000, poll.hasGap ? null : clusterRevision(status), reading);
-  poll.hasGap = false;
+  charts.add(Date.now() / 1000, clusterRevision(status), reading, poll.wasLate);
+  poll.wasLate = false;
   say(byId("charts-note"), reading ? "" : poll.noMetrics);
   facts.more = {};
   const free = total(reading, "kvdb_disk_free_bytes");
@@ -262,6 +264,7 @@ function showMetrics(status, reading) {
 // Views.
 
 function route() {
+  cancelQuestion();
   const [path, query = ""] = location.hash.slice(1).split("?");
   const view = path === "/keys" ? "keys" : path === "/top" ? "top" : "cluster";
   for (const name of ["cluster", "keys", "top"]) {
@@ -286,8 +289,8 @@ document.addEventListener("visibilitychange", () => {
 onCredentials(() => {
   poll.metricsAfter = 0;
   poll.now();
-  beginCharts();
+  charts.loadHour();
 });
-beginCharts();
+charts.loadHour();
 route();
 poll.now();

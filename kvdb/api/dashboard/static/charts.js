@@ -1,4 +1,7 @@
 // Charts of rates and latencies over the last minutes or the last hour, drawn by uPlot.
+//
+// Rules: a number is right, or is a gap.  The minutes come from the page's own samples, and the hour
+// only from the member's, because a choice among the page's samples would miss or magnify a burst.
 
 import uPlot from "./uPlot.esm.js";
 import { byId, make, mark, say } from "./dom.js";
@@ -9,7 +12,7 @@ import { onTheme } from "./theme.js";
 const SPANS = { minutes: 300, hour: 3600 }; // in seconds
 const FIRST_SECONDS = 60; // the shortest span that is shown
 const MAX_POINTS = { minutes: 200, hour: 400 }; // kept of each span; there is one every two, or ten, seconds
-const HOUR_STEP_SECONDS = 9; // at least, between two points of the hour
+const HOUR_POLL_MS = 10000; // the time between two of the member's points
 const LATENCY_SECONDS = 10; // the window of observations for quantiles
 const GAP_SECONDS = 15; // readings further apart are not connected
 const HEIGHT = 150;
@@ -17,11 +20,18 @@ const HEIGHT = 150;
 const COMMIT = "kvdb_commit_duration_seconds";
 const SYNC = "kvdb_disk_wal_fsync_duration_seconds";
 const REQUESTS = "kvdb_http_requests_total";
+const CALLS = "kvdb_grpc_calls_total";
 const CLASSES = ["2", "3", "4", "5"];
 
+// kvdb/server/metrics/recent_rates.py counts the same reads.
 const READ_ROUTES = ["key", "list"];
+const READ_CALLS = ["etcdserverpb.KV/Range", "etcdserverpb.KV/RangeStream"];
 const readsKey = (labels) =>
   READ_ROUTES.includes(labels.route) && (labels.method === "GET" || labels.method === "HEAD");
+
+/** The number of reads through all APIs; null without a reading.  A counter is missing until its first use. */
+const readsIn = (reading) => reading
+  && (total(reading, REQUESTS, readsKey) ?? 0) + (total(reading, CALLS, ({ method }) => READ_CALLS.includes(method)) ?? 0);
 
 /** id, title, subtitle, formatter of values, and series. */
 const CHARTS = [
@@ -33,10 +43,10 @@ const CHARTS = [
 
 /** The values to draw, from two samples; null for unknown ones. */
 export function derive(before, now, older) {
-  const seconds = now.time - before.time;
+  const seconds = before.isLate || now.isLate ? null : now.time - before.time;
   const made = { writes: perSecond(before.revision, now.revision, seconds) };
   const both = (name, passes) => perSecond(total(before.reading, name, passes), total(now.reading, name, passes), seconds);
-  made.reads = both(REQUESTS, readsKey);
+  made.reads = perSecond(readsIn(before.reading), readsIn(now.reading), seconds);
   for (const digit of CLASSES) {
     made["http" + digit] = both(REQUESTS, (labels) => String(labels.status ?? "").startsWith(digit));
   }
@@ -53,6 +63,10 @@ export function shownSpan(times, span = SPANS.minutes) {
   return [Math.min(last - FIRST_SECONDS, Math.max(times[0], last - span)), last];
 }
 
+/** The indexes of the values between two gaps, which a line would not show. */
+const loners = ({ data }, series) =>
+  data[series].flatMap((value, at, all) => (value !== null && (all[at - 1] ?? all[at + 1] ?? null) === null ? [at] : []));
+
 /** Points in the order of their times; only the last ones are kept. */
 class Points {
   times = [];
@@ -63,6 +77,7 @@ class Points {
   }
 
   add(time, value) {
+    if (time < this.times.at(-1)) this.clear(); // the clock was set back
     this.times.push(time);
     this.values.push(value);
     if (this.times.length > this.most) {
@@ -130,7 +145,7 @@ class Chart {
         { ...axis, size: 54, gap: 6, space: 34, values: (_, ticks) => ticks.map((at) => (at === 0 ? "0" : this.format(at))) },
       ],
       series: [{}, ...this.series.map(([, label], at) => ({
-        label, stroke: colours[at], width: 1.6, points: { show: false },
+        label, stroke: colours[at], width: 1.6, points: { show: false, filter: loners, size: 4, fill: colours[at] },
         fill: at === 0 ? colours[at].replace(/^rgb\((.*)\)$/, "rgba($1, 0.10)") : undefined,
       }))],
       hooks: { setCursor: [(plot) => this.#read(plot.cursor.idx)] },
@@ -170,11 +185,15 @@ class Chart {
 
 export class Charts {
   #charts;
-  #samples = []; // {time, revision, reading}: the last LATENCY_SECONDS and one more
+  #samples = []; // {time, revision, reading, isLate}: the last LATENCY_SECONDS and one more
   #points = { minutes: new Points(MAX_POINTS.minutes), hour: new Points(MAX_POINTS.hour) };
   #span = "minutes";
+  #hourAt = -Infinity; // when the member's hour was last asked for
+  #askHour;
 
-  constructor() {
+  /** `askHour` resolves to the member's rates of the last hour, or to null if they cannot be had. */
+  constructor(askHour) {
+    this.#askHour = askHour;
     const sync = uPlot.sync("kvdb");
     this.#charts = CHARTS.map((chart) => new Chart(chart, sync));
     byId("charts").append(...this.#charts.map((chart) => chart.figure));
@@ -183,6 +202,7 @@ export class Charts {
     onTheme(() => this.#charts.forEach((chart) => chart.colours()));
     byId("charts-span").addEventListener("change", (event) => {
       this.#span = event.target.value;
+      if (this.#span === "hour") this.loadHour();
       this.#show();
     });
   }
@@ -192,33 +212,43 @@ export class Charts {
     return [this.#samples.length, this.#points.minutes.times.length, this.#points.hour.times.length];
   }
 
-  /** Begin with the points of the last hour that the member has: `ages`, and the series. */
-  begin(now, { age: ages, ...series }) {
-    const [first = now] = this.#points.minutes.times;
-    const times = ages.map((age) => now - age).filter((time) => time < first);
+  /** Replace the hour by the member's, whose points also precede the page's own minutes. */
+  async loadHour() {
+    this.#hourAt = performance.now();
+    const rates = await this.#askHour();
+    const [now, { minutes, hour }] = [Date.now() / 1000, this.#points];
+    const { age: ages, ...series } = rates ?? { age: [] };
+    const times = ages.map((age) => now - age);
     const values = times.map((_, at) => Object.fromEntries(Object.entries(series).map(([name, all]) => [name, all[at]])));
-    for (const points of Object.values(this.#points)) points.begin(times, values);
+    const earlier = times.filter((time) => time < (minutes.times[0] ?? Infinity));
+    minutes.begin(earlier, values.slice(0, earlier.length));
+    if (rates !== null) hour.clear();
+    hour.begin(times, values);
+    if (!times.length) hour.add(now, {}); // otherwise the legend would keep its last values
     this.#show();
   }
 
-  /** `reading` is the parsed /metrics, or null. */
-  add(time, revision, reading) {
-    const now = { time, revision, reading };
+  /** Add a sample.  `reading` is the parsed /metrics, or null.  With `isLate`, it may be from well before `time`. */
+  add(time, revision, reading, isLate = false) {
+    const { minutes } = this.#points;
+    const now = { time, revision, reading, isLate };
     const before = this.#samples.at(-1);
-    this.#samples.push(now);
-    if (!before) return;
-    if (time <= before.time) { // the clock was set back: start again
+    if (before && time > before.time && time - before.time <= GAP_SECONDS) {
+      this.#samples.push(now);
+      while (this.#samples.length > 2 && time - this.#samples[1].time >= LATENCY_SECONDS) this.#samples.shift();
+      minutes.add(time, derive(before, now, this.#samples[0]));
+    } else {
       this.#samples = [now];
-      for (const points of Object.values(this.#points)) points.clear();
-      return;
+      if (before) minutes.add(time, {});
     }
-    if (time - before.time > GAP_SECONDS) {
-      this.#put(before.time + 1, {}); // a gap in the lines
-      this.#samples = [now];
-      return;
-    }
-    while (this.#samples.length > 2 && time - this.#samples[1].time >= LATENCY_SECONDS) this.#samples.shift();
-    this.#put(time, derive(before, now, this.#samples[0]));
+    if (this.#span === "hour" && performance.now() - this.#hourAt >= HOUR_POLL_MS) this.loadHour();
+    this.#show();
+  }
+
+  /** The member has ceased to respond at `time`. */
+  addGap(time) {
+    this.#hourAt = -Infinity;
+    for (const points of Object.values(this.#points)) points.add(time, {});
     this.#show();
   }
 
@@ -227,12 +257,5 @@ export class Charts {
     if (!times.length) return;
     for (const chart of this.#charts) chart.show(times, values, SPANS[this.#span]);
     mark(byId("charts"), "data-many", this.#charts.filter((chart) => !chart.figure.hidden).length);
-  }
-
-  #put(time, point) {
-    const { minutes, hour } = this.#points;
-    minutes.add(time, point);
-    const isGap = !Object.keys(point).length;
-    if (isGap || !hour.times.length || time - hour.times.at(-1) >= HOUR_STEP_SECONDS) hour.add(time, point);
   }
 }

@@ -139,7 +139,12 @@ export function afterRemoval(seen, id) {
 const LAGGING = ["replaying", "catching-up", "no-leader", "behind"];
 
 /** The cluster's revision; null if the member with this status may not have reached it. */
-export const clusterRevision = (status) => (status.conditions?.some((name) => LAGGING.includes(name)) ? null : status.revision);
+export function clusterRevision({ revision, conditions = [], members = [], leader }) {
+  // A member that was frozen or cut off for a few seconds has no condition, but the reports give it away.
+  const lags = conditions.some((name) => LAGGING.includes(name))
+    || members.some((member) => member.revision > revision || (member.id === leader && !fresh(member)));
+  return lags ? null : revision;
+}
 
 /** The health of the cluster: a state (good, warn, bad), a headline and an explanation. */
 export function verdict(status, seen) {

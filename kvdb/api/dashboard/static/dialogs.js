@@ -1,10 +1,23 @@
 // The dialog that confirms an action.
+//
+// Rules: the dialog stays open while its action is in flight, because closing it would cancel nothing.
+// An unanswered question ends when the page's address changes, since it was about what is gone.
 
 import { Problem } from "./api.js";
-import { byId, hideProblem, make, showProblem } from "./dom.js";
+import { byId, focusProblem, hideProblem, make, showProblem } from "./dom.js";
 import { capital } from "./format.js";
 
 let question = null; // the question of the open dialog
+
+/** Close the dialog, and give `result` to the caller of `confirm`.  Nothing happens while the action is in flight. */
+function answer(result) {
+  if (question === null || question.isActing) return;
+  question.resolve(result);
+  question = null;
+  byId("confirm").close();
+}
+
+export const cancelQuestion = () => answer(null);
 
 /**
  * Ask for confirmation, then run `act`.
@@ -15,6 +28,8 @@ let question = null; // the question of the open dialog
  * null if cancelled.
  */
 export function confirm({ title, words, yes, danger = false, fields = [], isTold = false, act }) {
+  cancelQuestion();
+  if (question !== null) return Promise.resolve(null);
   const dialog = byId("confirm");
   byId("confirm-title").textContent = title;
   byId("confirm-fields").replaceChildren(...fields);
@@ -29,8 +44,7 @@ export function confirm({ title, words, yes, danger = false, fields = [], isTold
   };
   tell();
   return new Promise((resolve) => {
-    question = { act, tell, resolve, result: null };
-    button.disabled = false;
+    question = { act, tell, resolve, isActing: false };
     dialog.showModal();
     // Enter must not trigger a dangerous action.
     (fields.length ? dialog.querySelector("#confirm-fields input, #confirm-fields select")
@@ -38,36 +52,36 @@ export function confirm({ title, words, yes, danger = false, fields = [], isTold
   });
 }
 
+function setActing(isActing) {
+  question.isActing = byId("confirm-yes").disabled = byId("confirm-no").disabled = isActing;
+}
+
 export function prepareDialogs() {
-  const dialog = byId("confirm");
-  byId("confirm-no").addEventListener("click", () => dialog.close());
+  const [dialog, problem] = [byId("confirm"), byId("confirm-problem")];
+  byId("confirm-no").addEventListener("click", cancelQuestion);
   byId("confirm-form").addEventListener("input", () => question?.tell());
   byId("confirm-form").addEventListener("submit", async (event) => {
     event.preventDefault();
-    const button = byId("confirm-yes");
-    const asked = question;
-    if (button.disabled || !asked) return;
-    button.disabled = true;
-    hideProblem(byId("confirm-problem"));
+    if (question === null || question.isActing) return;
+    setActing(true);
+    hideProblem(problem);
+    let result = null;
     try {
-      asked.result = (await asked.act()) ?? true;
-      if (question === asked) dialog.close();
-      else asked.resolve(asked.result);
+      result = (await question.act()) ?? true;
     } catch (error) {
       if (!(error instanceof Problem)) throw error;
-      if (question === asked) {
-        showProblem(byId("confirm-problem"), capital(error.message) + ".",
-          error.unknown ? "The outcome is unknown: check it before you retry."
-            : error.hint);
-      }
+      showProblem(problem, capital(error.message) + ".", error.unknown ? "The outcome is unknown: check it before you retry." : error.hint);
+      question.tell();
+      focusProblem(problem);
     } finally {
-      button.disabled = false;
+      setActing(false);
     }
+    if (result !== null) answer(result);
   });
   dialog.addEventListener("close", () => {
-    const asked = question;
-    question = null;
-    asked?.resolve(asked.result);
+    if (dialog.open) return; // the event comes late, and this is the next question
+    if (question?.isActing) dialog.showModal(); // a page cannot prevent a second Escape
+    else cancelQuestion();
   });
 }
 

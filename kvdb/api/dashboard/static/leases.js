@@ -1,8 +1,8 @@
-// The list of leases; it is updated only while it is open.
+// The list of leases, and the keys of those that the user has chosen; both are updated while the list is open.
 
 import { askJSON, onCredentials, Problem } from "./api.js";
 import { field, readable, toBinary } from "./bytes.js";
-import { byId, hideProblem, make, say, showProblem } from "./dom.js";
+import { byId, hideProblem, make, mark, put, say, showProblem } from "./dom.js";
 import { capital, count, duration } from "./format.js";
 import { isStale } from "./stale.js";
 
@@ -42,6 +42,7 @@ export class Leases {
       try {
         this.#show(await askJSON(`_/leases?limit=${MOST}`, isList, { quiet: true }));
         hideProblem(byId("leases-problem"));
+        for (const [id, row] of this.#rows) if (!row.keys.hidden) await this.#showKeys(id, row.keys);
       } catch (error) {
         if (!(error instanceof Problem)) throw error;
         if (error.refused) this.#clear();
@@ -70,27 +71,35 @@ export class Leases {
 
   #newRow(id) {
     const left = make("span", {});
-    const keys = make("div", { class: "mono" });
+    const keys = make("div", { class: "mono", hidden: true });
     const open = make("button", { type: "button", class: "quiet", "aria-label": `Show the keys of ${id}` }, "Show");
-    open.addEventListener("click", () => this.#showKeys(id, keys));
+    open.addEventListener("click", () => {
+      keys.hidden = !keys.hidden;
+      keys.replaceChildren();
+      say(open, keys.hidden ? "Show" : "Hide");
+      mark(open, "aria-label", `${open.textContent} the keys of ${id}`);
+      if (!keys.hidden) this.#showKeys(id, keys);
+    });
     const row = make("tr", { role: "row" },
       make("th", { role: "rowheader", scope: "row", class: "mono" }, id),
       make("td", { role: "cell" }, open, keys),
       make("td", { role: "cell", class: "num" }, left));
-    const made = { row, left };
+    const made = { row, left, keys };
     this.#rows.set(id, made);
     return made;
   }
 
   async #showKeys(id, box) {
+    const made = make("div");
     try {
-      const { keys } = await askJSON(`_/leases/${id}?limit=${MOST}`, isLease);
+      const { keys, ...rest } = await askJSON(`_/leases/${id}?limit=${MOST}`, isLease);
       const links = keys.map((told) => toBinary(field(told, "key"))).map((key) =>
         make("div", {}, make("a", { href: this.#address("", key) }, readable(key))));
-      box.replaceChildren(...(links.length ? links : ["no keys"]));
+      made.append(...links, !links.length ? "no keys" : field(rest, "next") === null ? "" : "and more");
     } catch (error) {
       if (!(error instanceof Problem)) throw error;
-      box.replaceChildren(capital(error.message) + ".");
+      made.append(capital(error.message) + ".");
     }
+    put(box, made);
   }
 }

@@ -1,6 +1,6 @@
 // The table of members, and changes of the membership and leadership.
 
-import { ask, askJSON, isId, newToken } from "./api.js";
+import { ask, askJSON, isId, newToken, Problem } from "./api.js";
 import { afterRemoval, startCommand, stateWords } from "./cluster_view.js";
 import { confirm } from "./dialogs.js";
 import { announce, byId, make, mark, offer, say } from "./dom.js";
@@ -28,6 +28,14 @@ function copyable(command) {
 const howToStart = (member) => `Start member ${member.id} on its machine, `
   + (member.voter ? "with the --cluster that founded the cluster" : "with an empty data directory")
   + ". Add the options that the others have, such as those for TLS.";
+
+const usesTLS = (url) => /^https:/i.test(url);
+
+/** Why `members` may be unable to connect to the peer URL `url`; null if one of them has its kind of URL. */
+function schemeDoubt(url, members) {
+  if (!/^(https?|tcp):/i.test(url) || members.some((member) => usesTLS(member.url) === usesTLS(url))) return null;
+  return usesTLS(url) ? "this URL has https://, but no other member uses TLS" : "this URL lacks https://, but all other members use TLS";
+}
 
 class Row {
   constructor(id, table) {
@@ -197,6 +205,7 @@ export class Members {
     const id = make("input", { id: "add-id", inputmode: "numeric", pattern: "[0-9]+", required: true, value: seen.freeId, autocomplete: "off" });
     const peer = make("input", { id: "add-url", class: "mono", required: true, placeholder: "http://10.0.0.4:12379", autocomplete: "off", autocapitalize: "off", spellcheck: "false" });
     let [asked, token] = ["", ""];
+    let questioned = null; // the URL about whose scheme the user was asked
     const done = await confirm({
       title: "Add a member",
       fields: [
@@ -207,8 +216,13 @@ export class Members {
         "It joins as a learner, which does not affect the quorum, and is promoted to a voter once it has caught up.",
         "It need not be running yet. Ids of removed members cannot be used again.",
       ],
-      yes: () => (/^[0-9]+$/.test(id.value) ? `Add member ${id.value}` : "Add"),
+      yes: () => (/^[0-9]+$/.test(id.value) ? `Add member ${id.value}` : "Add") + (peer.value === questioned ? " anyway" : ""),
       act: async () => {
+        const doubt = schemeDoubt(peer.value.trim(), seen.members);
+        if (doubt !== null && peer.value !== questioned) {
+          questioned = peer.value;
+          throw new Problem(400, doubt, { hint: "Nothing was changed. A member that cannot connect still uses up its id." });
+        }
         const body = `{"id": ${id.value.replace(/^0+(?=\d)/, "")}, "url": ${JSON.stringify(peer.value.trim())}}`;
         if (body !== asked) [asked, token] = [body, newToken()]; // another request
         return askJSON("_/members", (told) => isId(told.id), { method: "POST", body, headers: { "Idempotency-Key": token } });

@@ -1,7 +1,8 @@
 // The search for text in the names and values of the keys below a prefix.
 //
 // Rules: it reads pages at one revision, with the user's rights and one request at a time.  It
-// always says how much it has searched, so that "nothing found" is never taken for more than it is.
+// always says how much it has searched, so that "nothing found" is never taken for more than it is,
+// and it says when the store has moved on from its revision.
 
 import { askCounted, onCredentials, Problem } from "./api.js";
 import { field, fromText, percent, readable, toBinary, toText, visible } from "./bytes.js";
@@ -60,6 +61,7 @@ function limitOf({ keys, size, pages, found }) {
 export class Search {
   #prefix = "";
   #running = null;
+  #ended = null; // the text and the revision of the search whose results are shown
   #address;
 
   /** `address` returns the address of a key below a prefix in this page. */
@@ -71,6 +73,10 @@ export class Search {
     });
     byId("search-values").addEventListener("change", () => byId("search").hidden || this.start(byId("search-text").value));
     byId("search-stop").addEventListener("click", () => (this.#running ? this.cancel() : this.#clear()));
+    byId("search-again").addEventListener("click", () => {
+      byId("search-text").focus(); // the button vanishes
+      this.start(this.#ended.text);
+    });
     onCredentials(() => this.#clear());
   }
 
@@ -80,14 +86,19 @@ export class Search {
     this.#prefix = prefix;
   }
 
+  /** The member's store has reached `revision`. */
+  follow(revision) {
+    if (this.#ended?.revision && revision > this.#ended.revision) byId("search-old").hidden = false;
+  }
+
   cancel() {
     this.#running?.abort();
   }
 
   #clear() {
     this.cancel();
-    this.#running = null;
-    byId("search").hidden = true;
+    this.#running = this.#ended = null;
+    byId("search").hidden = byId("search-old").hidden = true;
     byId("search-found").replaceChildren();
     hideProblem(byId("search-problem"));
   }
@@ -113,7 +124,10 @@ export class Search {
     if (running !== this.#running) return;
     this.#running = null;
     this.#show(job, end);
-    if (problem === null) return;
+    if (problem === null) {
+      this.#ended = { text, revision: job.revision };
+      return;
+    }
     const why = problem.status === 410 ? "The revision that was searched has been compacted" : capital(problem.message);
     showProblem(byId("search-problem"), why + ".", problem.status === 410 ? "" : problem.hint, [["Search again", () => this.start(text)]]);
   }

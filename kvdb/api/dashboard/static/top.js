@@ -7,6 +7,7 @@ import { askJSON, onCredentials, POLL_TIMEOUT_MS, Problem } from "./api.js";
 import { field, readable, toBinary } from "./bytes.js";
 import { byId, hideProblem, make, say, showProblem } from "./dom.js";
 import { bytes, capital, count, rate } from "./format.js";
+import { known, onRights, readableGrants } from "./rights.js";
 
 const POLL_MS = 2000;
 const LISTS = ["prefixes", "clients", "watchers"];
@@ -17,6 +18,16 @@ const isTop = (top) => typeof top.seconds === "number" && LISTS.every((name) => 
 function keyIn(entry, name) {
   const octets = field(entry, name);
   return octets === null ? null : toBinary(octets);
+}
+
+/**
+ * The least depth at which each prefix that the user may read shows its requests.  The member hides
+ * a shorter prefix, whose counts include those of other users' keys.
+ */
+function depthOfGrants() {
+  const depths = (readableGrants() ?? []).filter(({ kind }) => kind === "prefix")
+    .map(({ low }) => low.replace(/^\/|\/$/g, "").split("/").length);
+  return Math.min(Math.max(1, ...depths), byId("top-depth").length);
 }
 
 const figure = (...content) => make("td", { role: "cell", class: "num" }, ...content);
@@ -55,6 +66,7 @@ export class Top {
   #address;
   #inside = false;
   #paused = false;
+  #hasChosenDepth = false;
   #timer = 0;
   #asking = null;
   #problem = ""; // the error that is shown
@@ -62,7 +74,13 @@ export class Top {
   /** `address` returns the address of a prefix in the view of keys. */
   constructor(address) {
     this.#address = address;
-    byId("top-depth").addEventListener("change", () => this.#poll());
+    byId("top-depth").addEventListener("change", () => {
+      this.#hasChosenDepth = true;
+      this.#poll();
+    });
+    onRights(() => {
+      if (!this.#hasChosenDepth) byId("top-depth").value = depthOfGrants();
+    });
     byId("top-pause").addEventListener("click", () => {
       this.#paused = !this.#paused;
       say(byId("top-pause"), this.#paused ? "Resume" : "Pause");
@@ -94,6 +112,7 @@ export class Top {
     const { signal } = (this.#asking = new AbortController());
     let wait = POLL_MS;
     try {
+      await known();
       const top = await askJSON(`_/top?depth=${byId("top-depth").value}`, isTop, { signal, timeout: POLL_TIMEOUT_MS });
       if (signal.aborted) return;
       this.#show(top);
@@ -124,10 +143,11 @@ export class Top {
     if (top.approximate) notes.push("There are too many prefixes or clients to count them all, so the rates are lower bounds.");
     if (!top.all_clients) notes.push("You see only the prefixes that you may read, and your own clients and watchers.");
     say(byId("top-note"), notes.join(" "));
-    const idle = isCounted ? "There were no requests for keys." : "Counting…";
+    const idle = (what) => (isCounted ? `This member has had no requests ${what}.` : "Counting…");
     const rows = (entries, nameOf) => (isCounted ? trafficRows(entries, top.seconds, nameOf) : []);
-    this.#fill("prefixes", rows(top.prefixes, (entry) => [this.#link(keyIn(entry, "prefix"))]), idle);
-    this.#fill("clients", rows(top.clients, clientName), idle);
+    this.#fill("prefixes", rows(top.prefixes, (entry) => [this.#link(keyIn(entry, "prefix"))]),
+      idle(readableGrants() === null ? "for keys" : "for a prefix of this depth that you may read"));
+    this.#fill("clients", rows(top.clients, clientName), idle("from a client that you may see"));
     this.#fill("watchers", top.watchers.map(watcherRow), "No watcher is behind.");
   }
 
