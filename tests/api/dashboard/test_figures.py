@@ -101,6 +101,7 @@ def test_the_hour_is_the_members(calm: LocalCluster, page: Any) -> None:
         route.fulfill(json={"age": ages, "writes": writes})
 
     page.route("**/_/rates", respond)
+    page.route("**/metrics", lambda route: route.fulfill(status=403))  # as a proxy may
     open_cluster(page, calm.leader())
     take_sample(page)
     writes += [30, 0, 0] * 6
@@ -123,6 +124,9 @@ def test_a_slow_poll_gives_no_rates(calm: LocalCluster, page: Any) -> None:
     page.clock.run_for(3 * POLL_MS)
     with ending_poll(page):
         route.continue_()
+    with ending_poll(page):
+        page.clock.run_for(POLL_MS)
+    see(page.locator("#charts-note"), "too slowly")
     take_sample(page)
     for label in ("Reads", "Writes"):
         expect(legend(page, label)).to_have_text(GAP)

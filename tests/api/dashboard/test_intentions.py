@@ -195,6 +195,18 @@ def test_a_creation_without_a_response_may_be_the_conflict(
     see_refusal(page, "already exists. Your earlier save may have been applied.")
 
 
+def test_a_refused_retry_keeps_the_doubt(node: Process, page: Any) -> None:
+    visit(page, node, "/retried/")
+    click(page, "New key")
+    page.keyboard.type("k")
+    cut_next_response(page, "retried/k")
+    click(page, "Create")
+    see(page.locator("#detail-problem"), "Try again")
+    page.route("**/_/kv/retried/k*", lambda route: route.fulfill(status=429))
+    click(page, "Try again")
+    see_refusal(page, "Too Many Requests. Your earlier save may have been applied.")
+
+
 def test_a_deletion_without_a_response_may_be_the_conflict(
     node: Process, page: Any
 ) -> None:

@@ -31,7 +31,7 @@ prepareBackup();
 
 const ring = new Ring(byId("ring"));
 const members = new Members(() => poll.now());
-const charts = new Charts(() => poll.askMetrics((options) => askJSON("_/rates", isRates, options)));
+const charts = new Charts(askHour);
 const keys = new Keys();
 const top = new Top(address);
 
@@ -44,8 +44,6 @@ let failing = null; // the last problem
 
 const isStatus = (told) => isId(told.id) && Array.isArray(told.members)
   && told.members.every((member) => isId(member?.id));
-
-const isRates = (told) => Array.isArray(told.age);
 
 const poll = {
   timer: 0,
@@ -63,7 +61,7 @@ const poll = {
     try {
       const wantsMetrics = this.round++ % METRICS_EVERY === 0;
       const began = performance.now();
-      const metrics = wantsMetrics ? this.askMetrics((options) => askText("metrics", options).then(parse)) : null;
+      const metrics = wantsMetrics ? this.metrics() : null;
       const status = await askJSON("_/status", isStatus, { timeout: POLL_TIMEOUT_MS });
       show(status);
       const reading = await metrics;
@@ -80,11 +78,10 @@ const poll = {
     }
   },
 
-  /** The result of `request`, which needs the right to read metrics; null if there is none. */
-  async askMetrics(request) {
+  async metrics() {
     if (performance.now() < this.metricsAfter) return null;
     try {
-      return await request({ timeout: POLL_TIMEOUT_MS, quiet: true });
+      return parse(await askText("metrics", { timeout: POLL_TIMEOUT_MS, quiet: true }));
     } catch (error) {
       if (!(error instanceof Problem)) throw error;
       this.noMetrics = error.refused ? "no permission to read this member's metrics" : "this member's metrics are not available";
@@ -93,6 +90,16 @@ const poll = {
     }
   },
 };
+
+/** The member's rates of the last hour, or null.  A proxy may refuse `metrics` and pass these, or the reverse. */
+async function askHour() {
+  try {
+    return await askJSON("_/rates", (told) => Array.isArray(told.age), { timeout: POLL_TIMEOUT_MS, quiet: true });
+  } catch (error) {
+    if (!(error instanceof Problem)) throw error;
+    return null;
+  }
+}
 
 // The cluster.
 
@@ -242,8 +249,9 @@ const facts = {
 
 function showMetrics(status, reading) {
   charts.add(Date.now() / 1000, clusterRevision(status), reading, poll.wasLate);
+  const lateness = poll.wasLate ? "this member responds too slowly for rates, except in the view of an hour" : "";
+  say(byId("charts-note"), reading ? lateness : poll.noMetrics);
   poll.wasLate = false;
-  say(byId("charts-note"), reading ? "" : poll.noMetrics);
   facts.more = {};
   const free = total(reading, "kvdb_disk_free_bytes");
   const expires = reading?.get("kvdb_tls_certificate_expiry_timestamp_seconds") ?? [];

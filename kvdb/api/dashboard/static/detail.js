@@ -20,7 +20,6 @@ import { onStale, whyReadOnly } from "./stale.js";
 import { setInput, showDraft, viewOf } from "./value_editor.js";
 
 const POLL_MS = 2000; // between checks of a key that has a lease, or that no watch covers
-const NOT_WRITTEN = "Nothing was written.";
 const STILL_HERE = "Nothing was written; your changes are still in the editor.";
 const ENDINGS = { deleted: "Another client has deleted this key.", expired: "This key has expired.", unknown: "This key no longer exists." };
 
@@ -29,6 +28,7 @@ const noticeOf = (problem, more) => ({ title: capital(problem.message) + ".", hi
 
 /** After a write of unknown outcome, `doubted`, a change of the key may be the user's own; empty without one. */
 const doubtOf = (doubted) => (doubted ? `Your earlier ${doubted.octets === null ? "deletion" : "save"} may have been applied. ` : "");
+const notWritten = (doubted) => (doubted ? "This attempt has written nothing." : "Nothing was written.");
 const changeOf = (doubted) => (doubted ? "This key has changed" : "Another client has changed this key");
 const endingOf = ({ ending, doubted }) => ENDINGS[ending === "deleted" && doubted?.octets === null ? "unknown" : ending ?? "unknown"];
 
@@ -255,7 +255,9 @@ export class Detail {
 
   /** Show why an action had no effect, until the user or another client changes something. */
   #refuse(notice) {
-    this.#refusal = { hint: NOT_WRITTEN, ...notice, revision: this.#open.stored?.revision };
+    const { doubted, stored } = this.#open;
+    const hint = doubtOf(doubted) + (notice.hint ?? notWritten(doubted));
+    this.#refusal = { ...notice, hint, revision: stored?.revision };
     this.#showRefusal();
   }
 
@@ -350,7 +352,7 @@ export class Detail {
     else if (over === null && revision === null && draft.base.lease !== null && !ttl) {
       this.#refuse({
         title: endingOf(open),
-        hint: `${NOT_WRITTEN} The key had a lease: fill in a time to live, or create a key that never expires.`,
+        hint: `${notWritten(open.doubted)} The key had a lease: fill in a time to live, or create a key that never expires.`,
         actions: [["Create it without its lease", () => this.#save({ over: stored })]],
       });
     } else if (!isMeant && state === "new" && draft.nameDoubt !== null) {
@@ -407,7 +409,7 @@ export class Detail {
 
   async #explainConflict(open, { key, octets }) {
     const [isNew, { doubted }] = [open.key === null, open];
-    const hint = doubtOf(doubted) + (octets === null ? "It was not deleted." : doubted ? "This attempt has written nothing." : NOT_WRITTEN);
+    const hint = octets === null ? "It was not deleted." : notWritten(doubted);
     // A user who may write a key need not have the right to read it.
     const theirs = await (isNew ? readRecord(key).catch(() => null) : open.read());
     if (open !== this.#open || open.write !== null) return;
