@@ -29,6 +29,10 @@ Declined designs:
   have watches.
 * Front processes for TLS and gRPC would by calculation give at most 1.5 times the
   writes, and slow down a lone caller.
+* Lazy notices of commits, msgspec, a leaner reactor, and syncs in the
+  reactor each gain only 2 to 9%, in some loads.  msgspec costs a dependency, the
+  reactor more of Twisted's private names, and the syncs let a hung disk freeze a
+  member.
 """
 
 from __future__ import annotations
