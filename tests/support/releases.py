@@ -40,6 +40,11 @@ def released_since(commit: str) -> list[str]:
 WITH_CONTINUOUS_BACKUP = released_since("7563ac7")
 
 
+def to_run_beside(commits: list[str]) -> list[str]:
+    """All of `commits` in `make release`, else the newest: each takes minutes of CI."""
+    return commits if "RELEASE" in os.environ else commits[-1:]
+
+
 def code_of(commit: str, tree: Path) -> Path:
     """Extract the code of `commit` into `tree`."""
     archive = subprocess.run(
