@@ -2720,8 +2720,8 @@ MUTANTS: Final = (
     Mutant(
         "the old cluster overtakes a prepared restore",
         "tools/deploy/apply/restore.py",
-        " and self._is_ahead() and",
-        " and",
+        "(self._made and self._is_ahead())",
+        "self._made",
         tests="tests/tools/deploy/apply/test_refounding.py::test_a_restore_passes_what_was_written_while_the_operator_decided",
     ),
     Mutant(
