@@ -20,8 +20,7 @@ A cell has these steps.  Its requests have a timeout of 10 s, and are not retrie
 
 The check needs two CPUs, Go with etcd's client, nginx with its module `stream`,
 HAProxy, strace, and a `ulimit -Hn` of 16,384.  A failed cell leaves its logs in
-`--logs`.  Cells with grants can fail at times, because the ends of expired leases
-bypass the write window.
+`--logs`.
 
 Rules:
 

@@ -530,7 +530,7 @@ class Pump:
             else:
                 self._wake()
             if applier.queue and self._can_apply():
-                applier.apply_slice()
+                applier.apply_slices(self._can_apply)
                 if (applier.queue and self._can_apply()) or raw_node.has_ready():
                     self._wake()
         finally:
@@ -540,8 +540,9 @@ class Pump:
         """
         Whether committed entries may be applied now.  They wait while the storage
         engine accepts no writes, and while an accepted snapshot is not installed yet.
+        An entry can also stop the member, by removing it.
         """
-        if self.gate.is_stalled:
+        if self.gate.is_stalled or not self.raft.running:
             return False
         # Once the core has accepted a snapshot it uses the snapshot's membership.
         # While a full disk delays the install, earlier changes would be applied to that

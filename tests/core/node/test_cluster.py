@@ -26,6 +26,7 @@ from kvdb.core.database import (
 from kvdb.core.node import pump
 from kvdb.core.node.members import admission, member_upkeep, membership
 from kvdb.core.node.node import Node
+from kvdb.core.node.pump import Pump
 from kvdb.core.node.storage import applier
 from kvdb.core.node.timestamps import MAX_TIME_MS
 from kvdb.core.node.writes import batching, proposal, proposals
@@ -154,6 +155,34 @@ class WritesAndReads(SynchronousTestCase):
             cluster.result(write)
         self.assertGreaterEqual(sum(counts), 2000)
         self.assertLess(max(counts), applier.APPLY_SLICE_CHANGES)
+
+    def test_only_a_store_that_lags_gets_several_slices_in_a_row(self) -> None:
+        in_a_row: list[int] = []
+        apply_slices, apply = applier.Applier.apply_slices, Store.apply
+        is_held = False
+
+        def counted(one: applier.Applier, can_apply: Any) -> None:
+            in_a_row.append(0)
+            apply_slices(one, can_apply)
+
+        def noted(store: Store, entries: Sequence[Entry], most: int) -> list[Settled]:
+            in_a_row[-1] += 1
+            return apply(store, entries, most)
+
+        cluster = Cluster(1)
+        leader = cluster.leader()
+        self.patch(applier.Applier, "apply_slices", counted)
+        self.patch(Store, "apply", noted)
+        self.patch(applier, "MAX_CATCH_UP_SLICES", 3)
+        self.patch(Pump, "_can_apply", lambda _: not is_held)
+        for lag in (0, 2 * applier.TOLERATED_LAG_SECONDS):
+            is_held = bool(lag)
+            writes = [leader.write(Put(b"k%d" % n, bytes(20_000))) for n in range(400)]
+            cluster.run(lag)
+            is_held = False
+            for write in writes:
+                cluster.result(write)
+            self.assertEqual(max(in_a_row), 3 if lag else 1)
 
     def test_commands_with_long_values_share_entries(self) -> None:
         cluster = Cluster(3)

@@ -29,7 +29,7 @@ Rules:
   that; followers look at them too, so that a new leader is not behind.
 * Leases end in small batches, one after the other, so that clients' writes go between
   them.  While some wait, each new lease adds one to a batch: expiry keeps up with any
-  rate of creation.
+  rate of creation, except in an overload, where applying gets the CPU first.
 * The ends of small leases share log entries, which makes each far cheaper.  An entry is
   applied without a pause, so it holds what the leader has counted in one turn of the
   reactor, up to `MAX_ENTRY_KEYS` and one more lease.  Keys that are attached after that

@@ -3,7 +3,7 @@ The apply thread: applies committed entries to the store, in order, a slice per 
 
 ::
 
-    Pump --submit--> entries --apply_slice--> store --outcomes--> proposals, reads
+    Pump --submit--> entries --apply_slices-> store --outcomes--> proposals, reads
                                                `--responses--> the core
 
 Rules:
@@ -13,6 +13,8 @@ Rules:
   (`kvdb.core.store.applying.preparation`), and at the latest after `APPLY_SLICE_BYTES`
   or `APPLY_SLICE_CHANGES`: no response to an append, and no heartbeat, waits for a long
   apply;
+* a store that lags gets more slices and time in a turn.  Every renewal of a lease waits
+  for it, and with one slice the lanes of a flood would leave it ever further behind;
 * reads are released in a lane, since one entry can release any number of them;
 * a membership change is durable before the next entry is acted upon
   (`LogWriter.remember`);
@@ -29,10 +31,11 @@ from typing import Final
 from attrs import define, field
 from twisted.internet.interfaces import IReactorTime
 
-from kvdb.common.lanes import Lane, time_limit
+from kvdb.common.lanes import LANE_SECONDS, Lane, time_limit
 from kvdb.core.database import BatchListener
 from kvdb.core.node.reads import Reads
 from kvdb.core.node.writes.proposals import Proposals
+from kvdb.core.node.writes.store_lag import TOLERATED_LAG_SECONDS
 from kvdb.core.raft.messages import Entry, EntryType, Message
 from kvdb.core.store.store import Settled, Store
 from kvdb.core.telemetry.histogram import Histogram
@@ -45,6 +48,13 @@ APPLY_SLICE_CHANGES: Final = 512
 """The number of commands and of changed or compared engine records after which the
 applier ends its reactor turn.  With short values, this number determines how long a
 turn takes, not the bytes."""
+
+CATCH_UP_SECONDS: Final = 5 * LANE_SECONDS
+"""How long a store that lags may apply in one turn of the reactor: as long as the five
+lanes of clients together, and still less than the heartbeat interval."""
+
+MAX_CATCH_UP_SLICES: Final = 16
+"""The most slices that a store that lags applies in a row, however quick they are."""
 
 
 @define(slots=True, eq=False)
@@ -76,6 +86,7 @@ class Applier:
     listeners: list[BatchListener] = field(factory=list)
     latency: Histogram = field(factory=Histogram)
     queue: deque[Message] = field(factory=deque)
+    _queued_at: deque[float] = field(factory=deque)  # for each message of `queue`
     _term: int = 0
     _applying: Lane = field(init=False)
     _releasing: Lane = field(init=False)
@@ -88,14 +99,25 @@ class Applier:
     def submit(self, message: Message) -> None:
         """Queue the committed entries in a message from the Raft core to be applied."""
         self.queue.append(message)
+        self._queued_at.append(self.clock.seconds())
 
-    def apply_slice(self) -> None:
+    def apply_slices(self, can_apply: Callable[[], bool]) -> None:
         """
         Apply as many queued entries to the store as this reactor turn allows.  The
         caller must call again in a later turn while `queue` is not empty.
+
+        @param can_apply: whether the store still takes entries after a slice.
         """
-        if self._applying.is_over():
-            return
+        is_lagging = self.clock.seconds() - self._queued_at[0] > TOLERATED_LAG_SECONDS
+        self._applying.seconds = CATCH_UP_SECONDS if is_lagging else LANE_SECONDS
+        slices = MAX_CATCH_UP_SLICES if is_lagging else 1
+        while not self._applying.is_over():
+            self._apply_slice()
+            slices -= 1
+            if not (slices and self.queue and can_apply()):
+                break
+
+    def _apply_slice(self) -> None:
         message = self.queue[0]
         entries = message.entries
         # Skip entries that an installed snapshot already covers.
@@ -108,6 +130,7 @@ class Applier:
             self._apply(entries[start:end])
         if self.store.applied_index >= entries[-1].index:
             self.queue.popleft()
+            self._queued_at.popleft()
             self.deliver(message.responses)
         self.release_reads()
 
