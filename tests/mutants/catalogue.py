@@ -3109,9 +3109,16 @@ MUTANTS: Final = (
     Mutant(
         "applying has no lane",
         "core/node/storage/applier.py",
-        "        if self._applying.is_over():\n            return\n",
-        "",
+        "while not self._applying.is_over():",
+        "while True:",
         seed=42,
+    ),
+    Mutant(
+        "a store that lags gets one slice in a turn",
+        "core/node/storage/applier.py",
+        "MAX_CATCH_UP_SLICES if is_lagging else 1",
+        "1",
+        tests="tests/core/node/test_cluster.py::WritesAndReads::test_only_a_store_that_lags_gets_several_slices_in_a_row",
     ),
     Mutant(
         "an entry is prepared in one turn",
