@@ -3116,8 +3116,8 @@ MUTANTS: Final = (
     Mutant(
         "a store that lags gets one slice in a turn",
         "core/node/storage/applier.py",
-        "MAX_CATCH_UP_SLICES if is_lagging else 1",
-        "1",
+        "slices = MAX_CATCH_UP_SLICES",
+        "slices = 1",
         tests="tests/core/node/test_cluster.py::WritesAndReads::test_only_a_store_that_lags_gets_several_slices_in_a_row",
     ),
     Mutant(

@@ -17,7 +17,7 @@ processed immediately, since each stands for a batch already.
 Rules:
 
 * the rules of the Raft paper are in the core, none are here;
-* entries are applied a slice per turn, after network and disk events: a follower's
+* entries are applied in slices, after network and disk events: a follower's
   response to an append, and heartbeats, do not wait for it;
 * a violated invariant stops the node: `stop` is called, and nothing is retried.
 
@@ -239,6 +239,7 @@ class Pump:
             remember=self._sync_commit_index,
             deliver=self._deliver_responses,
             applied=self._notify_applied,
+            tick=self.settings.tick,
         )
         self.writer = LogWriter(
             log=self.data.log,
@@ -540,7 +541,7 @@ class Pump:
         """
         Whether committed entries may be applied now.  They wait while the storage
         engine accepts no writes, and while an accepted snapshot is not installed yet.
-        An entry can also stop the member, by removing it.
+        A stopped member applies nothing.
         """
         if self.gate.is_stalled or not self.raft.running:
             return False

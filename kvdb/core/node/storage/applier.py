@@ -1,5 +1,5 @@
 """
-The apply thread: applies committed entries to the store, in order, a slice per turn.
+The apply thread: applies committed entries to the store, in order and in slices.
 
 ::
 
@@ -14,7 +14,9 @@ Rules:
   or `APPLY_SLICE_CHANGES`: no response to an append, and no heartbeat, waits for a long
   apply;
 * a store that lags gets more slices and time in a turn.  Every renewal of a lease waits
-  for it, and with one slice the lanes of a flood would leave it ever further behind;
+  for it, and with one slice the lanes of a flood would leave it ever further behind.
+  The watches' bounds for one turn then hold for each slice.  The lag counts from when
+  the core hands entries over, so a backlog of long values may not show as one;
 * reads are released in a lane, since one entry can release any number of them;
 * a membership change is durable before the next entry is acted upon
   (`LogWriter.remember`);
@@ -41,17 +43,18 @@ from kvdb.core.store.store import Settled, Store
 from kvdb.core.telemetry.histogram import Histogram
 
 APPLY_SLICE_BYTES: Final = 128 << 10
-"""The bytes of entries after which the applier ends its reactor turn, so that network
-events are not delayed.  A turn begins at least one entry, whatever its size."""
+"""The bytes of entries after which the applier ends a slice, so that network events
+are not delayed.  A slice begins at least one entry, whatever its size."""
 
 APPLY_SLICE_CHANGES: Final = 512
 """The number of commands and of changed or compared engine records after which the
-applier ends its reactor turn.  With short values, this number determines how long a
-turn takes, not the bytes."""
+applier ends a slice.  With short values, this number determines how long a slice
+takes, not the bytes."""
 
 CATCH_UP_SECONDS: Final = 5 * LANE_SECONDS
 """How long a store that lags may apply in one turn of the reactor: as long as the five
-lanes of clients together, and still less than the heartbeat interval."""
+lanes of clients together.  It gets at most half a tick, so that no heartbeat is
+missed, but never less than a store that keeps up."""
 
 MAX_CATCH_UP_SLICES: Final = 16
 """The most slices that a store that lags applies in a row, however quick they are."""
@@ -68,6 +71,7 @@ class Applier:
         once all entries in the message are applied.
     @ivar applied: receives the applied entries, and the number of commands in them.
     @ivar remember: makes the commit index durable after a membership change.
+    @ivar tick: the seconds between two ticks of Raft's timer.
     @ivar listeners: notified before and after several requests are completed in a row,
         so that their responses can be sent together.
     @ivar queue: the Raft core's messages whose entries are yet to be applied.
@@ -83,6 +87,7 @@ class Applier:
     remember: Callable[[], None]
     deliver: Callable[[Sequence[Message]], None]
     applied: Callable[[Sequence[Entry], int], None]
+    tick: float
     listeners: list[BatchListener] = field(factory=list)
     latency: Histogram = field(factory=Histogram)
     queue: deque[Message] = field(factory=deque)
@@ -108,13 +113,18 @@ class Applier:
 
         @param can_apply: whether the store still takes entries after a slice.
         """
-        is_lagging = self.clock.seconds() - self._queued_at[0] > TOLERATED_LAG_SECONDS
-        self._applying.seconds = CATCH_UP_SECONDS if is_lagging else LANE_SECONDS
-        slices = MAX_CATCH_UP_SLICES if is_lagging else 1
+        now, seconds, slices = self.clock.seconds(), LANE_SECONDS, 1
+        if now - self._queued_at[0] > TOLERATED_LAG_SECONDS:
+            seconds = max(seconds, min(CATCH_UP_SECONDS, self.tick / 2))
+            slices = MAX_CATCH_UP_SLICES
+        self._applying.seconds = seconds
+        deadline = now + seconds  # the lane alone may grant its time twice
         while not self._applying.is_over():
             self._apply_slice()
             slices -= 1
             if not (slices and self.queue and can_apply()):
+                break
+            if self.clock.seconds() >= deadline:
                 break
 
     def _apply_slice(self) -> None:

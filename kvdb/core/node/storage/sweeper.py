@@ -5,8 +5,9 @@ Each member sweeps in slices: whenever it is free (`kvdb.common.lanes.FreeTime`)
 otherwise at each tick and with each write.  It first waits a bounded time for watches
 that are about to read that history.
 
-The sweeps of a busy member have a bounded share of its time.  So with slow reads they
-may fall behind the writes, until the member is free or its disk is short of space.
+The sweeps of a busy member have a bounded share of its time.  So with slow reads, or
+while its store lags, they may fall behind the writes, until the member is free or its
+disk is short of space.
 """
 
 from __future__ import annotations
