@@ -69,17 +69,17 @@ def test_a_peer_url_with_tls_is_questioned(
 def test_going_back_ends_a_question(calm: LocalCluster, page: Any) -> None:
     node = calm.nodes[1]
     for name in "ab":
-        node.put(f"back/{name}", b"v")
-    visit(page, node, "/back/")
-    open_key(page, "/back/a")
-    open_key(page, "/back/b")
+        node.put(f"retreat/{name}", b"v")
+    visit(page, node, "/retreat/")
+    open_key(page, "/retreat/a")
+    open_key(page, "/retreat/b")
     dialog, delete = page.get_by_role("dialog"), page.locator("#detail-delete")
     delete.click()
-    see(dialog, "/back/b")
+    see(dialog, "/retreat/b")
     page.go_back()
     expect(dialog).to_be_hidden()
-    see(page.locator("#detail-title"), "/back/a")
+    see(page.locator("#detail-title"), "/retreat/a")
     delete.click()
     dialog.get_by_role("button", name="Delete").click()
-    see(notification(page), "Deleted /back/a")
-    assert node.get("back/b") == b"v"
+    see(notification(page), "Deleted /retreat/a")
+    assert node.get("retreat/b") == b"v"

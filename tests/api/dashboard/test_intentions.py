@@ -75,16 +75,16 @@ def test_a_refusal_is_in_view(node: Process, page: Any, size: dict[str, int]) ->
 
 
 def test_a_refusal_reaches_another_view(node: Process, page: Any) -> None:
-    node.put("away/k", b"v")
-    visit(page, node, "/away/")
-    open_key(page, "/away/k")
-    held = hold(page, "**/_/kv/away/k?*")
+    node.put("elsewhere/k", b"v")
+    visit(page, node, "/elsewhere/")
+    open_key(page, "/elsewhere/k")
+    held = hold(page, "**/_/kv/elsewhere/k?*")
     page.locator("#detail-value").fill("mine")
     click(page, "Save")
     page.get_by_role("link", name="Cluster").click()
     expect(page.locator("#view-cluster")).to_be_visible()
     take(page, held).fulfill(status=413, json={"detail": "the value is too large"})
-    see(notification(page), "/away/k: The value is too large.")
+    see(notification(page), "/elsewhere/k: The value is too large.")
 
 
 def test_save_can_be_reached_beside_a_long_list(node: Process, page: Any) -> None:
@@ -158,11 +158,11 @@ def test_the_order_by_creation_explains_a_lock(node: Process, page: Any) -> None
 def test_a_save_without_a_response_may_be_the_conflict(
     node: Process, page: Any
 ) -> None:
-    node.put("cut/k", b"old")
-    visit(page, node, "/cut/")
-    open_key(page, "/cut/k")
+    node.put("unanswered/k", b"old")
+    visit(page, node, "/unanswered/")
+    open_key(page, "/unanswered/k")
     value, problem = page.locator("#detail-value"), page.locator("#detail-problem")
-    cut_next_response(page, "cut/k")
+    cut_next_response(page, "unanswered/k")
     value.fill("first")
     click(page, "Save")
     see(problem, "Try again")
@@ -177,17 +177,17 @@ def test_a_save_without_a_response_may_be_the_conflict(
     see(page.locator("#history"), "secondcurrent")
 
     value.fill("third")
-    node.put("cut/k", b"theirs")
+    node.put("unanswered/k", b"theirs")
     see(problem, "Another client has changed this key")
 
 
 def test_a_creation_without_a_response_may_be_the_conflict(
     node: Process, page: Any
 ) -> None:
-    visit(page, node, "/made/")
+    visit(page, node, "/doubted/")
     click(page, "New key")
     page.keyboard.type("k")
-    cut_next_response(page, "made/k")
+    cut_next_response(page, "doubted/k")
     click(page, "Create")
     see(page.locator("#detail-problem"), "Try again")
     page.locator("#detail-value").fill("more")
