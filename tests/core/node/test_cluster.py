@@ -175,7 +175,7 @@ class WritesAndReads(SynchronousTestCase):
         self.patch(Store, "apply", noted)
         self.patch(applier, "MAX_CATCH_UP_SLICES", 3)
         self.patch(Pump, "_can_apply", lambda _: not is_held)
-        for lag in (0, 2 * applier.TOLERATED_LAG_SECONDS):
+        for lag in (0, 2 * applier.TOLERATED_SECONDS):
             is_held = bool(lag)
             writes = [leader.write(Put(b"k%d" % n, bytes(20_000))) for n in range(400)]
             cluster.run(lag)

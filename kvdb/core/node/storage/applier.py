@@ -37,7 +37,7 @@ from kvdb.common.lanes import LANE_SECONDS, Lane, time_limit
 from kvdb.core.database import BatchListener
 from kvdb.core.node.reads import Reads
 from kvdb.core.node.writes.proposals import Proposals
-from kvdb.core.node.writes.store_lag import TOLERATED_LAG_SECONDS
+from kvdb.core.node.writes.write_window import TOLERATED_SECONDS
 from kvdb.core.raft.messages import Entry, EntryType, Message
 from kvdb.core.store.store import Settled, Store
 from kvdb.core.telemetry.histogram import Histogram
@@ -114,7 +114,9 @@ class Applier:
         @param can_apply: whether the store still takes entries after a slice.
         """
         now, seconds, slices = self.clock.seconds(), LANE_SECONDS, 1
-        if now - self._queued_at[0] > TOLERATED_LAG_SECONDS:
+        # A shorter lag is the write window's to correct.  If the store hid that one,
+        # the window would stay open, and requests would pile up instead of being shed.
+        if now - self._queued_at[0] > TOLERATED_SECONDS:
             seconds = max(seconds, min(CATCH_UP_SECONDS, self.tick / 2))
             slices = MAX_CATCH_UP_SLICES
         self._applying.seconds = seconds

@@ -14,8 +14,7 @@ from typing import Final
 from attrs import define
 
 TOLERATED_LAG_SECONDS: Final = 0.25
-"""How long a member may take to apply a committed entry.  After that its store gets
-more of the reactor's time, and a leader delays its followers' proposals."""
+"""How long a leader may take to apply a committed entry before it delays followers."""
 
 MAX_DELAY_SECONDS: Final = 1.0
 """The longest delay, so that a leader with a long replay does not stop all writes."""
