@@ -118,7 +118,8 @@ function show(status) {
   }
   shown = { status, seen };
   const up = seen.members.filter((member) => member.state === "up" && member.page);
-  if (up.length || seen.members.length === 1) living = up; // a member that stops loses its links first
+  // A member that stops loses its links first, one after the other.
+  if (!members.isOut && (up.length || seen.members.length === 1)) living = up;
   showOthers(byId("top-others"), "Clients may be using another member: see Top on", "#/top");
   const [state, headline, subline] = verdict(status, seen);
   showHealth(state, headline, subline);
