@@ -247,6 +247,16 @@ def test_the_header_of_a_record_counts_between_two_looks_at_the_clock(
         assert len(scanned) < key_blocks.BLOCK_KEYS / 4
 
 
+def test_the_two_edges_of_a_range_share_one_time_limit():
+    store = new_store()
+    for number in range(20):
+        do(store, Put(b"%03d" % number, b""))
+    store.time_limit = lambda: lambda: True
+    first, second = KeyRange(b"000", b"001"), KeyRange(b"018", b"019")
+    count, _, unread = store._keys.index._read_edges([first, second])
+    assert (count, unread[-1:]) == (1, [second])
+
+
 def test_a_short_read_loads_no_whole_block_from_a_slow_disk(scanned):
     store = new_store()
     for number in range(200):
