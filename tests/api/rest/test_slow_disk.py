@@ -50,9 +50,8 @@ def test_a_read_of_many_keys_pauses_and_shows_one_revision(target, monkeypatch):
     monkeypatch.setattr(MemoryView, "scan", slow_scan)
     talk, began = server.connect(), clock.seconds()
     talk.say(b"GET %b HTTP/1.1\r\nHost: n\r\n\r\n" % target.encode())
-    for number in range(KEYS):
-        # Each of the two edges of a count has its own time limit.
-        assert clock.seconds() - began <= 2 * MOST * COST
+    for number in range(2 * KEYS):
+        assert clock.seconds() - began <= MOST * COST
         database.write(Delete(b"/1/%02d" % (number * 23 % 70)))
         began = clock.seconds()
         turn(clock)
