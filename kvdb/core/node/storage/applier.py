@@ -114,8 +114,8 @@ class Applier:
         @param can_apply: whether the store still takes entries after a slice.
         """
         now, seconds, slices = self.clock.seconds(), LANE_SECONDS, 1
-        # A shorter lag is the write window's to correct.  If the store hid that one,
-        # the window would stay open, and requests would pile up instead of being shed.
+        # The write window corrects a shorter lag by admitting fewer writes.  Catching
+        # up sooner could keep it open, so that requests pile up and are not shed.
         if now - self._queued_at[0] > TOLERATED_SECONDS:
             seconds = max(seconds, min(CATCH_UP_SECONDS, self.tick / 2))
             slices = MAX_CATCH_UP_SLICES

@@ -13,7 +13,14 @@ SLICE_SECONDS = 1 / 128
 
 @pytest.mark.parametrize(
     ("lag", "tick", "allowed", "expected"),
-    [(0, 0.1, 99, 1), (1, 0.1, 99, 7), (1, 1, 99, 7), (1, 0.005, 99, 2), (1, 1, 3, 3)],
+    [
+        (0, 0.1, 99, 1),
+        (0.5, 0.1, 99, 1),
+        (1, 0.1, 99, 7),
+        (1, 1, 99, 7),
+        (1, 0.005, 99, 2),
+        (1, 1, 3, 3),
+    ],
 )
 def test_slices_in_a_row(monkeypatch, lag, tick, allowed, expected):
     """A store that lags stops after half a tick, or as soon as it takes no more."""
