@@ -17,7 +17,7 @@ The numbers below are those versions::
            and members that have lost their data are replaced
     10     release 0.7.0: additions, the mark of an expiry, the reserve of leases,
            transactions that create or end a lease; also releases 0.8.0 to 0.10.0
-    11     release 0.11.0: permits; also releases 0.12.0 and 0.13.0
+    11     release 0.11.0: permits; also releases 0.12.0 to 0.14.0
 
 A member stops at a command that it does not know, and cannot open a later format.  So a
 command is proposed, and a format used, only once all members know it
