@@ -29,7 +29,7 @@ Benchmarks of kvdb and comparable systems: throughput, latency, resources.
 `flood`                the suite flood, and the flood check
 `proxies`              nginx and HAProxy, as the guide configures them
 `slow`                 the suite slow
-`large`                the suite large
+`large`                the suites large and small-members
 `goals`                the goals, and whether a run meets them
 `report`               tables, JSON, Markdown
 ======================  =========================================================

@@ -34,6 +34,7 @@ from benchmarks.goals import clear_losses, goals
 from benchmarks.goload import Goload
 from benchmarks.http_costs import http_costs
 from benchmarks.idle.suite import idle
+from benchmarks.large.small_members import small_members
 from benchmarks.large.steps import STEPS
 from benchmarks.large.suite import large
 from benchmarks.load import MAX_KEYS, Skew
@@ -67,6 +68,7 @@ WORK: Final[dict[str, Callable[[Run], None]]] = {
     "flood": flood,
     "expiry": expiry,
     "slow": slow,
+    "small-members": small_members,
     "large": large,
 }
 
@@ -179,12 +181,6 @@ def _environment(text: str) -> Path:
     return Path(text)
 
 
-def _suites(text: str) -> tuple[str, ...]:
-    # The suite http has replaced the suite leader, which scripts may still name.
-    names = ("http" if name == "leader" else name for name in text.split(","))
-    return _names(SUITES)(",".join(names))
-
-
 def _names(known: tuple[str, ...]) -> Callable[[str], tuple[str, ...]]:
     def read(text: str) -> tuple[str, ...]:
         named = text.split(",")
@@ -205,7 +201,7 @@ def parse(arguments: list[str] | None) -> Settings:
     )
     add = parser.add_argument
     add("--systems", type=_names(tuple(SYSTEMS)))
-    add("--suites", type=_suites)
+    add("--suites", type=_names(SUITES))
     add(
         "--preset",
         choices=PRESETS,

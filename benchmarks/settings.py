@@ -17,7 +17,7 @@ from benchmarks.slow.cells import CELLS
 SUITES: Final = (
     *("tls", "tls-open", "small-pages", "http", "renewals", "counts", "http-costs"),
     *("client", "failover", "memory", "scale", "cliffs", "recipes", "idle", "flood"),
-    *("expiry", "slow", "large"),
+    *("expiry", "slow", "small-members", "large"),
 )
 """In the order in which they run."""
 

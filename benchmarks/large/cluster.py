@@ -37,17 +37,21 @@ class LargeCluster(Kvdb):
     A cluster whose members each begin with a copy of the store in `seed`.
 
     @ivar first_revision: at least the newest revision of the keys in `seed`.
+    @ivar memory_mib: the members' `--memory`.
+    @ivar variables: the members' credentials and endpoint for S3.
     @ivar handovers: how often `stop_member` has stopped the leader.
     """
 
     seed: Path = field(kw_only=True)
     first_revision: int = field(kw_only=True)
+    memory_mib: int = field(default=MEMORY_MIB, kw_only=True)
+    variables: dict[str, str] = field(factory=dict, kw_only=True)
     handovers: int = field(default=0, init=False)
     _stopped_peak_bytes: int = field(default=0, init=False)
 
     def member_options(self, number: int) -> list[str]:
-        options = ["--memory", str(MEMORY_MIB), "--data-dir", f"data-{number}"]
-        return [*self.tls_options(), *options]
+        options = ["--memory", str(self.memory_mib), "--data-dir", f"data-{number}"]
+        return [*super().member_options(number), *options]
 
     def prepare(self) -> None:
         super().prepare()
@@ -55,6 +59,8 @@ class LargeCluster(Kvdb):
         founders = [commands.Member(n, url) for n, url in enumerate(urls, 1)]
         disk = real_disk()
         for member in self.members:
+            process = member.process
+            process.environment = clean_environment("KVDB_", "AWS_") | self.variables
             data = self.directory / option(member, "--data-dir")
             shutil.copytree(self.seed, data / "store", copy_function=_link_if_table)
             store = Store.open(disk.engines(str(data / "store")))

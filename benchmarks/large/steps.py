@@ -57,7 +57,13 @@ def _require(what: str, found: object, wanted: object) -> None:
         raise Failed(f"{what} is {found}, and not {wanted}")
 
 
-def _wait(cluster: LargeCluster, condition: Callable[[], object], what: str) -> None:
+def wait(cluster: LargeCluster, condition: Callable[[], object], what: str) -> None:
+    """
+    Wait until `condition` holds.
+
+    @raise Failed: a member has ended, or `STEP_SECONDS` have passed.
+    """
+
     def check() -> object:
         for member in cluster.members:
             member.process.require_alive()
@@ -103,7 +109,7 @@ def _await_snapshot(cluster: LargeCluster, member: Member) -> None:
     # A metric has this number too, but a scrape makes a member count its keys.
     before = member.process.log.read_bytes().count(INSTALLED)
     member.process.start()
-    _wait(cluster, votes, f"member {member.number} catches up")
+    wait(cluster, votes, f"member {member.number} catches up")
     installed = member.process.log.read_bytes().count(INSTALLED) - before
     _require("the number of snapshots", installed, 1)
 
@@ -159,7 +165,7 @@ def _configure_backup(cluster: LargeCluster, _: Data) -> None:
 
 def _copy_in_full(cluster: LargeCluster, _: Data) -> None:
     cluster.restart(member := cluster.leader())
-    _wait(cluster, lambda: cluster.status(member)["backup"]["revision"], "a full copy")
+    wait(cluster, lambda: cluster.status(member)["backup"]["revision"], "a full copy")
 
 
 def _hash(cluster: LargeCluster, _: Data) -> None:
@@ -198,7 +204,7 @@ def _await_calm(cluster: LargeCluster, _: Data) -> None:
             written, since = _written_bytes(cluster), time.monotonic()
         return time.monotonic() > since + CALM_SECONDS
 
-    _wait(cluster, is_calm, "the members end their rewrites")
+    wait(cluster, is_calm, "the members end their rewrites")
 
 
 def _written_bytes(cluster: LargeCluster) -> int:

@@ -84,14 +84,14 @@ def large(run: Run) -> None:
         )
     if run.available.keys() & {Kvdb.name, KvdbGrpc.name}:
         for data in (tenth, whole):
-            with _recording(run, SUITE, column(data)) as record:
+            with recording(run, SUITE, column(data)) as record:
                 _operate(run, data, record)
     if EtcdGrpc.name in run.available:
         _compare_starts(run, whole)
 
 
 @contextlib.contextmanager
-def _recording(run: Run, table: str, name: str) -> Iterator[Record]:
+def recording(run: Run, table: str, name: str) -> Iterator[Record]:
     """Record the figures of one column of a table, or why they are incomplete."""
 
     def record(what: str, value: float, unit: str) -> None:
@@ -181,19 +181,19 @@ def _take_step(
 
 def _compare_starts(run: Run, data: Data) -> None:
     """Measure the start of one member of each store, with the keys that etcd took."""
-    recording = partial(_recording, run, f"{SUITE}, one member")
+    of_one = partial(recording, run, f"{SUITE}, one member")
     etcd = EtcdGrpc(
         fresh_directory(run.settings.data_directory, EtcdGrpc.name),
         run.goload,
         1,
         options=starts.etcd_options(data),
     )
-    with recording(EtcdGrpc.name) as record, running(etcd):
+    with of_one(EtcdGrpc.name) as record, running(etcd):
         run.results.note(etcd.notes())
         with run.progress.part(f"{SUITE}: loading etcd", data.keys) as tell:
             data = evolve(data, keys=starts.load_etcd(etcd, data, tell))
         _record_start(starts.time_start(etcd, data), data, record)
-    with recording(KvdbGrpc.name) as record, _started(run, data, 1) as cluster:
+    with of_one(KvdbGrpc.name) as record, _started(run, data, 1) as cluster:
         _record_start(starts.time_start(cluster, data), data, record)
 
 

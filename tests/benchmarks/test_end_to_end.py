@@ -13,6 +13,7 @@ import pytest
 
 from benchmarks import option_cost, wrk
 from benchmarks.goload import BUILD_SECONDS, ETCD_CLIENT
+from benchmarks.large.small_members import PHASES
 from benchmarks.load import Kind, Load
 from tests.benchmarks.command import benchmarks
 from tests.support import ROOT
@@ -52,6 +53,23 @@ def test_the_suite_large_takes_every_step_and_leaves_no_data(tmp_path: Path) -> 
     goals = json.loads((output / "results.json").read_text())["goals"]
     assert goals
     assert [goal["what"] for goal in goals if goal["measured"] is None] == []
+    assert not list(data.iterdir())
+
+
+@pytest.mark.slow
+def test_small_members_are_measured_in_every_phase(tmp_path: Path) -> None:
+    if not (shutil.which("go") and shutil.which("rclone") and ETCD_CLIENT.is_dir()):
+        pytest.skip("Go, rclone or etcd's client for Go is not installed")
+    output, data = tmp_path / "output", tmp_path / "data"
+    data.mkdir()
+    done = benchmarks(
+        *("--suites", "small-members", "--systems", "kvdb-grpc"),
+        *("--memory-keys", "2000", "--output", str(output), "--data-dir", str(data)),
+        seconds=BUILD_SECONDS + 4 * PATIENCE,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    costs = json.loads((output / "results.json").read_text())["costs"]
+    assert [cost["what"] for cost in costs if cost["value"] > 0] == 2 * list(PHASES)
     assert not list(data.iterdir())
 
 

@@ -93,10 +93,6 @@ def test_http_requests_and_the_client_have_upper_bounds():
     assert found == [(2.5, "missed"), (2.5, "met"), (1.5, "met"), (1.6, "missed")]
 
 
-def test_the_former_suite_leader_runs_its_successor():
-    assert parse(["--suites", "tls,leader"]).suites == ("tls", "http")
-
-
 @pytest.mark.parametrize("name", ["puts", "grpc", "long-ranges", ""])
 def test_an_unknown_suite_is_refused_with_the_list_of_suites(name, capsys):
     with pytest.raises(SystemExit, match="2"):
