@@ -22,7 +22,8 @@ Later samples have more:
 From 0.5.0 on, `kvdb-cluster/` also has what `apply` and an interrupted recovery leave,
 from 0.6.0 on the token of its source and the list of lost members, from 0.7.0 on the
 setting `nightly-backup`, and from 0.11.0 on a machine with `keep-release`.  From 0.12.0
-on, the log in `data/` has an entry that ends several leases.
+on, the log in `data/` has an entry that ends several leases.  From 0.14.0 on, the
+machine in `by-name/` has a `new-cluster.toml`.
 
 Rule: a sample is never made again.  What a release can store in addition gets a write
 and a read here, before its sample is made.
@@ -58,6 +59,7 @@ WITH_ENCRYPTION = released_since("4ad2a2c")
 WITH_RECIPES = released_since("ab279a3")[1:]
 AFTER_0_11 = released_since("5251bde")[1:]
 AFTER_0_12 = released_since("128b023")[1:]
+AFTER_0_13 = released_since("2444599")[1:]
 HOSTS = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
 LEARNER = 9
 REPLICAS = [7, 8]
