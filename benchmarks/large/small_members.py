@@ -82,7 +82,7 @@ def _list_over_grpc(cluster: LargeCluster, load: Load) -> None:
     pages = evolve(
         load, kind=Kind.PAGE, connections=CLIENTS, span=PAGE_KEYS, all_members=True
     )
-    # The Go client runs for a time, and reads about 100,000 keys a second.
+    # The Go client takes a duration instead of a count, so allow 100,000 keys a second.
     _run_goload(cluster, pages, seconds=max(PASSES * load.keys // 100_000, 1))
 
 
