@@ -57,8 +57,8 @@ class UnreadInput:
 
     @ivar is_behind: whether the last read has left input unread.
     @ivar is_pile_of_reads: whether input piles up in which few requests may write.
-    @param report: called with True after each read while input piles up, and with False
-        once the member has caught up.
+    @param report: called with True after each read or turn while input piles up, and
+        with False once the member has caught up.
     """
 
     _clock: IReactorTime
@@ -75,6 +75,12 @@ class UnreadInput:
         self._requests += 1
         if may_write:
             self._writes += 1
+
+    def was_postponed(self) -> None:
+        """Record that a part of what was read has to wait for a later turn."""
+        # A report soon lapses, and a busy member takes longer than that for one read.
+        if self._has_reported and not self.is_pile_of_reads:
+            self._report(True)
 
     def was_read(self, *, has_more: bool) -> None:
         """Record a read, and whether it has left input unread."""

@@ -642,6 +642,7 @@ class HTTP2Connection(Protocol):
             while start >= len(data) and self._ahead.size:
                 data, start = self._take_piece(), 0
             if start < len(data) and self.server.turns.streams.is_over():
+                self._unread.was_postponed()
                 self._wait_for_turn()
         self._unprocessed = data[start:]
         if not self._unprocessed:

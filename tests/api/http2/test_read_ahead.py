@@ -1,12 +1,13 @@
-"""A connection on which reads arrive faster than the member serves them."""
+"""A connection on which requests arrive faster than the member serves them."""
 
 import pytest
 
 from kvdb.api.http2 import connection
 from kvdb.api.http2.engine import Engine
 from kvdb.common.unread_input import PILE_UP_SECONDS
+from kvdb.core.node.writes.write_window import TRICKLE_SECONDS, WriteWindow
 from tests.api.http2.memory import REQUEST, Client, Response, Server
-from tests.common.herds import slow_down
+from tests.common.herds import slow_down, turn
 
 WRITE = list((dict(REQUEST) | {b":method": b"DELETE", b":path": b"/a/range"}).items())
 READ = [(b":method", b"GET"), *REQUEST[1:]]
@@ -78,3 +79,30 @@ def test_reading_ahead_is_bounded(client, monkeypatch, is_shared):
     assert 1000 <= http2.read_ahead_bytes < 1200
     client.protocol.connectionLost()
     assert http2.read_ahead_bytes == 0
+
+
+@pytest.mark.parametrize("headers", [WRITE, READ])
+def test_only_a_pile_of_writes_throttles_for_as_long_as_it_takes(monkeypatch, headers):
+    server, window = Server(), WriteWindow()
+    clock = server.clock
+    server.http2.turns.note_pile_up = lambda is_piling_up: window.note_pile_up(
+        clock.seconds(), is_piling_up
+    )
+    client = Client(server).exchange()
+    monkeypatch.setattr(connection, "INPUT_PIECE_BYTES", 50)
+    monkeypatch.setattr(connection, "has_input", lambda _: True)
+    send(client, headers, 10)
+    client.send(client.h2.data_to_send())
+    clock.advance(2 * PILE_UP_SECONDS)
+    slow_down(monkeypatch, clock, Engine, "receive")
+    send(client, headers, 900)
+    client.send(client.h2.data_to_send())
+    turns = 0
+    while len(server.service.handlers) < 910:
+        assert window.is_trickling(clock.seconds()) is (headers is WRITE)
+        clock.rightNow += TRICKLE_SECONDS / 2  # the rest of a busy member's turn
+        turn(clock)
+        turns += 1
+    assert turns > 3
+    clock.advance(TRICKLE_SECONDS)
+    assert not window.is_trickling(clock.seconds())
