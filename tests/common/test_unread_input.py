@@ -42,3 +42,23 @@ def test_a_pile_of_reads_holds_no_write_back():
         unread.count_request(may_write=number % 10 == 0)
         clock.advance(PILE_UP_SECONDS)
     assert reports == []
+
+
+def test_postponed_input_is_reported_only_while_writes_pile_up():
+    clock, reports = Clock(), []
+    unread = UnreadInput(clock, reports.append)
+
+    def reports_after_read(writes, reads, has_more=True):
+        for may_write in [True] * writes + [False] * reads:
+            unread.count_request(may_write=may_write)
+        clock.advance(2 * PILE_UP_SECONDS)
+        unread.was_read(has_more=has_more)
+        reports.clear()
+        unread.was_postponed()
+        return reports
+
+    assert reports_after_read(0, 0) == []
+    assert reports_after_read(1, 0) == [True]
+    assert reports_after_read(0, 9) == []
+    assert reports_after_read(9, 0) == [True]
+    assert reports_after_read(9, 0, has_more=False) == []
